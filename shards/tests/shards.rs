@@ -854,6 +854,8 @@ mod denied;
 mod events;
 #[path = "shards/frozen.rs"]
 mod frozen;
+#[path = "shards/groups.rs"]
+mod groups;
 #[path = "shards/interruption.rs"]
 mod interruption;
 #[path = "shards/limits.rs"]

@@ -70,6 +70,28 @@ impl Recording {
         (broker, end)
     }
 
+    /// A node of a cluster whose protocol level has no backlogs, so that a group's messages pass from member to member.
+    fn without_backlogs(&self, shards: u8) -> Broker {
+        let (mailbox, routes) = mailbox::blocking();
+        let broker = Broker::on(
+            setup(shards, Runtime::Epoll, false),
+            |config| config.nodes = 1,
+            |ports| {
+                ports.store = Box::new(self.clone());
+                for mailboxes in [&mut ports.shards, &mut ports.marks] {
+                    mailboxes.extend([mailbox.clone(), mailbox.clone()]);
+                }
+            },
+        );
+        let (inboxes, alive) = (broker.inboxes.clone(), Arc::downgrade(&broker.admission));
+        std::thread::spawn(move || {
+            while alive.strong_count() > 0 {
+                confirm_routes(&routes, &inboxes, Duration::from_millis(100));
+            }
+        });
+        broker
+    }
+
     pub(super) fn hold(&self, is_held: bool) {
         self.0.lock().expect("no panic").is_held = is_held;
     }
@@ -81,6 +103,10 @@ impl Recording {
 
     /// Tells the first shard that the last batch is durable.
     pub(super) fn answer(&self, broker: &Broker) {
+        self.answer_to(&broker.inboxes[0]);
+    }
+
+    pub(super) fn answer_to(&self, inbox: &Sender<ToShard>) {
         let token = self
             .0
             .lock()
@@ -89,7 +115,7 @@ impl Recording {
             .last()
             .map(|batch| batch.token);
         let token = token.expect("a batch");
-        broker.inboxes[0].push(ToShard::Store(StoreAnswer::Kept(token)));
+        inbox.push(ToShard::Store(StoreAnswer::Kept(token)));
     }
 
     /// The operations of each batch.
@@ -108,6 +134,27 @@ impl Recording {
         while !wanted(&self.batches()) {
             assert!(Instant::now() < deadline, "{:?}", self.batches());
             std::thread::yield_now();
+        }
+    }
+}
+
+/// Acknowledges, as the cluster state does, the routes that the shards send within `wait`.
+pub(super) fn confirm_routes(
+    routes: &Receiver<ToShard>,
+    inboxes: &[Sender<ToShard>],
+    wait: Duration,
+) {
+    let mut sent = Vec::new();
+    routes.wait(&mut sent, Some(wait));
+    for message in sent {
+        if let ToShard::Batch(batch) = message {
+            let upto = batch.first + batch.items.len() as u64 - 1;
+            inboxes[usize::from(batch.from.0)].push(ToShard::Mark(routes::CumulativeAck {
+                from: ShardId(inboxes.len() as u8),
+                upto,
+                kept: upto,
+                refused: Vec::new(),
+            }));
         }
     }
 }
@@ -293,7 +340,7 @@ fn a_commit_comes_whatever_is_published_to_many() {
 fn a_message_of_a_group_leaves_its_member_in_the_commit_that_gives_it_to_another() {
     const MESSAGES: u16 = 1_000;
     let store = Recording::default();
-    let broker = store.broker(1, |_| {});
+    let broker = store.without_backlogs(1);
     let subscribe = |id: &str| {
         let mut client = Client::open(broker.address);
         client.send(&persistent_connect(id, true, 600, 1));
@@ -355,7 +402,7 @@ fn member(broker: &Broker, id: &str) -> Client {
 #[test]
 fn messages_of_a_group_stay_with_who_has_them_while_nobody_else_is_connected() {
     let store = Recording::default();
-    let broker = store.broker(1, |_| {});
+    let broker = store.without_backlogs(1);
     let (mut away, mut last) = (member(&broker, "away"), member(&broker, "last"));
     away.send(&[0xE0, 0]);
     away.expect_end();
@@ -380,7 +427,7 @@ fn messages_of_a_group_stay_with_who_has_them_while_nobody_else_is_connected() {
 #[test]
 fn a_message_of_a_group_is_never_without_a_member_or_a_record() {
     let store = Recording::default();
-    let broker = store.broker(2, |_| {});
+    let broker = store.without_backlogs(2);
     let (first, second) = (on_shard(1, "first"), on_shard(0, "second"));
     let mut leaving = member(&broker, &first);
     let mut publisher = broker.client("p");
@@ -587,7 +634,7 @@ fn no_message_goes_to_a_member_that_has_just_ended() {
 fn a_session_that_ends_is_in_the_store_until_others_have_its_shared_messages() {
     const MESSAGES: u16 = 2000;
     let store = Recording::default();
-    let broker = store.broker(1, |_| {});
+    let broker = store.without_backlogs(1);
     let _leaving = member(&broker, "first");
     let mut publisher = broker.client("p");
     for id in 1..=MESSAGES {
@@ -914,7 +961,7 @@ fn an_acknowledgement_is_written_without_the_messages_in_flight() {
 #[test]
 fn a_group_message_does_not_leave_its_member_while_the_new_copy_is_held_back() {
     const MOVED: usize = 700;
-    Frozen::run(1, |broker| {
+    Frozen::run_without_backlogs(|broker| {
         let mut first = broker.subscriber("first", "$share/g/t", 1);
         let mut publisher = broker.client("p");
         // one more is in flight to `first`, and stays there

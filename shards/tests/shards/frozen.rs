@@ -6,7 +6,7 @@ use std::ops::Range;
 use corqtt_port::kernel::simulated::{self, Clocks};
 use corqtt_port::kernel::{boottime_ns, wall_ns};
 
-use super::commits::{Recording, persistent_connect, subscribe_v5};
+use super::commits::{Recording, confirm_routes, persistent_connect, subscribe_v5};
 use super::*;
 
 /// Turns of each shard after an input. More than any exchange between two shards and the store needs.
@@ -19,12 +19,29 @@ pub(super) struct Frozen {
     address: SocketAddr,
     /// Bytes that all clients have sent.
     sent: u64,
+    /// What the shards send to the cluster state, if they are to be answered.
+    routes: Option<Receiver<ToShard>>,
 }
 
 impl Frozen {
     /// Runs `test` on a thread of its own, whose clock moves only with [`Self::advance`].
     pub(super) fn run(shards: u8, test: impl FnOnce(&mut Self) + Send) {
         Self::run_equipped(shards, |_| {}, |_| {}, test);
+    }
+
+    /// As [`Self::run`], with one shard in a cluster whose protocol level has no backlogs of shared groups.
+    pub(super) fn run_without_backlogs(test: impl FnOnce(&mut Self) + Send) {
+        let (mailbox, routes) = mailbox::blocking();
+        let equip = move |ports: &mut Ports| {
+            for mailboxes in [&mut ports.shards, &mut ports.marks] {
+                mailboxes.extend([mailbox.clone(), mailbox.clone()]);
+            }
+        };
+        let test = |frozen: &mut Self| {
+            frozen.routes = Some(routes);
+            test(frozen);
+        };
+        Self::run_equipped(1, |config| config.nodes = 1, equip, test);
     }
 
     /// As [`Self::run`]. `change` edits the configuration, and `equip` each shard's [`Ports`].
@@ -65,7 +82,18 @@ impl Frozen {
             inboxes,
             address: address(&config),
             sent: 0,
+            routes: None,
         }
+    }
+
+    pub(super) fn open(&self) -> Client {
+        Client::open(self.address)
+    }
+
+    /// Tells the first shard that the batch which the store holds is durable.
+    pub(super) fn confirm_commit(&mut self) {
+        self.store.answer_to(&self.inboxes[0]);
+        self.settle();
     }
 
     /// A connected client of 3.1.1 with a clean session.
@@ -139,6 +167,9 @@ impl Frozen {
     }
 
     fn turn_of(&mut self, shards: Range<usize>) -> u64 {
+        if let Some(routes) = &self.routes {
+            confirm_routes(routes, &self.inboxes, Duration::ZERO);
+        }
         let (reply, replies) = mailbox::blocking();
         for (shard, inbox) in self.shards[shards.clone()]
             .iter_mut()

@@ -223,11 +223,7 @@ fn a_long_queue_ends_or_goes_to_another_member_in_steps() {
     }
     manual.exchange(&mut publisher, &bytes, MANY as usize);
     let mut will_subscriber = manual.client(&connect_bytes(4, "heir", 0x00, &[]), 1);
-    manual.exchange(
-        &mut will_subscriber,
-        &subscribe_bytes(1, "$share/g/shared", 1),
-        1,
-    );
+    will_subscriber.send(&subscribe_bytes(1, "$share/g/shared", 1));
     // a clean session ends the offline one
     let mut second = Client::open(address(&manual.config));
     second.send(&connect_bytes(4, "sleeper", 0x02, &[]));
@@ -246,6 +242,7 @@ fn a_long_queue_ends_or_goes_to_another_member_in_steps() {
     assert!(served > 5, "{served}");
     let mut reader = will_subscriber.same();
     let messages = std::thread::spawn(move || {
+        assert_eq!(reader.packet().0, 0x90);
         for n in (1..MANY).step_by(2) {
             let (kind, body) = reader.packet();
             assert_eq!((kind, &body[10..]), (0x32, &n.to_be_bytes()[..]));
