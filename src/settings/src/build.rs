@@ -9,6 +9,7 @@ mod auth;
 mod bridges;
 mod cluster;
 mod events;
+mod groups;
 mod listeners;
 mod logging;
 mod login;
@@ -85,6 +86,7 @@ impl Builder<'_> {
         let roster_file = roster_file.filter(|_| cluster.is_some());
         let replicas = self.replicas(storage.way);
         let shared = self.shared();
+        let groups = self.groups();
         let limits = self.limits();
         let login = self.login(&storage.path);
         let events = self.events(&storage.path);
@@ -126,6 +128,7 @@ impl Builder<'_> {
                 replicas,
                 mqtt_bridges,
                 sinks,
+                groups,
                 has_mosquitto_sys_topics: values.bool("mqtt.options.mosquitto-sys-topics"),
                 options: values.options(),
                 drain_delay: values.get("cluster.drain-delay"),

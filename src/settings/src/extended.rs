@@ -7,7 +7,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corqtt_shards::Options;
+use corqtt_shards::{GroupSettings, Options};
 
 use super::bridges::MqttBridgeSettings;
 use super::compared::Compared;
@@ -41,6 +41,8 @@ pub struct ExtendedSettings {
     pub mqtt_bridges: Vec<MqttBridgeSettings>,
     #[doc(hidden)]
     pub sinks: Vec<SinkSettings>,
+    #[doc(hidden)]
+    pub groups: GroupSettings,
     /// `mqtt.options.mosquitto-sys-topics`.
     pub has_mosquitto_sys_topics: bool,
     /// The settings whose rows name a field of the shards' options.
@@ -160,6 +162,7 @@ impl From<Settings> for ExtendedSettings {
             drain_delay: layers::Values::default().get("cluster.drain-delay"),
             mqtt_bridges: Vec::new(),
             sinks: Vec::new(),
+            groups: GroupSettings::default(),
             has_mosquitto_sys_topics: false,
             options: layers::Values::default().options(),
             access_warnings: Vec::new(),

@@ -410,6 +410,11 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.shared.strategy", Kind::Choice(GroupStrategy::CHOICES), Is("round-robin"),
         "how a shared group chooses the member for a message"),
     key("mqtt.shared.groups", Kind::Map, Preset::None, "strategies of groups by their names, where they differ"),
+    key("mqtt.shared.windows", Kind::Map, Derived("about two seconds of each member's work"),
+        "by the name of a group: the unacknowledged messages that each member may hold, from 1 to 65535"),
+    key("mqtt.shared.declared[].group", Kind::Text, Preset::None, "name of a group that stores its QoS 1 and 2 messages even without members"),
+    key("mqtt.shared.declared[].filter", Kind::Text, Preset::None, "topic filter of that group, as its members write it behind $share/NAME/"),
+    key("mqtt.shared.declared[].tenant", Kind::Text, Derived("the clients without a tenant"), "tenant of the group's members"),
 
     key("mqtt.limits.connections", COUNT, Derived("the limit of open files less 512 or more; half of that with a QUIC listener"),
         "maximum open connections, including those before CONNECT; 0 = only the limit of open files; the same as maximum-clients"),

@@ -179,6 +179,8 @@ fn full() -> Tree {
         ("mqtt.bridges[].tls.client-key", "key.pem"),
         ("mqtt.bridges[].topics[].filter", "a"),
         ("mqtt.listeners[].kind", "wss"),
+        ("mqtt.shared.declared[].group", "workers"),
+        ("mqtt.shared.declared[].filter", "jobs"),
         ("mqtt.tls.ca-cert", "ca.pem"),
         ("mqtt.tls.server-cert", "cert.pem"),
         ("mqtt.tls.server-key", "key.pem"),
@@ -252,6 +254,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
         ) => return "payload.a".into(),
         Some("sinks[].only.equals") => return "{topic: [a, b]}".into(),
         Some("sinks[].postgresql.unique" | "sinks[].postgresql.keep-last-by") => return "b".into(),
+        Some("mqtt.shared.windows") => return "{workers: 7}".into(),
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
         Some(key) if key.ends_with("proxy") => return "http://a.example:3128".into(),
@@ -323,6 +326,42 @@ fn groups_choose_by_strategies_that_there_are() {
         text.contains("group a: \"stickey\" is no strategy; expected one of round-robin, random"),
         "{text}"
     );
+}
+
+#[test]
+fn groups_get_windows_and_are_declared() {
+    let yaml = "mqtt: {shared: {windows: {a: 1000}, declared: [{group: a, filter: jobs/#}, {group: a, filter: jobs/#, tenant: acme}]}}";
+    let groups = resolve_extended(&[], &[], yaml).expect("good").groups;
+    assert_eq!(groups.window("$share/a/other"), Some(1000));
+    assert_eq!(groups.window("$share/b/other"), None);
+    let declared = [None, Some("acme".to_owned())]
+        .map(|tenant| corqtt_shards::DeclaredGroup::new("a", "jobs/#", tenant));
+    assert_eq!(groups.declared, declared);
+}
+
+#[test]
+fn a_wrong_window_or_declaration_is_refused_with_the_next_step() {
+    let long = format!("declared: [{{group: a, filter: {}}}]", "j".repeat(5000));
+    #[rustfmt::skip]
+    let cases = [
+        ("windows: {a: 0}", "expected 1 to 65535"),
+        ("windows: {a: 65536}", "expected 1 to 65535"),
+        ("windows: {$share/a/j: 5}", "is no name of a group"),
+        ("declared: [{group: a}]", "needs group and filter"),
+        ("declared: [{group: a+, filter: j}]", "is no name of a group"),
+        ("declared: [{group: a, filter: $share/a/j}]", "without $share/NAME/"),
+        ("declared: [{group: a, filter: j#}]", "filter is not valid"),
+        ("declared: [{group: a, filter: $SYS/broker/uptime}]", "never wait"),
+        ("declared: [{group: a, filter: $tenants/acme}]", "names no topic"),
+        ("declared: [{group: a, filter: j, tenant: '*'}]", "a name has 1 to 64"),
+        ("declared: [{group: a, filter: j}, {group: a, filter: j}]", "declared twice"),
+        (&long, "too long"),
+    ];
+    for (yaml, wanted) in cases {
+        let error = resolve(&[], &[], &format!("mqtt: {{shared: {{{yaml}}}}}")).expect_err(yaml);
+        let text = error.problems()[0].to_string();
+        assert!(text.contains(wanted), "{text}");
+    }
 }
 
 #[test]

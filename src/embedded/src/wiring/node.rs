@@ -105,7 +105,8 @@ impl<'a> Node<'a> {
         let limits = corqtt_node::client_limits(self.settings);
         let mut node_state = NodeState::new(config)
             .with_packet_bytes_max_before_login(limits.packet_bytes_max_before_login)
-            .with_options(limits.options);
+            .with_options(limits.options)
+            .with_groups(self.settings.groups.clone());
         for (number, listener) in (0..).zip(&config.listeners) {
             if let Some(tenant) = self.settings.sources.tenants.get(&listener.id) {
                 node_state = node_state.with_listener_tenant(number, tenant);

@@ -1,30 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Settings of the protocol: limits and shared groups.
+//! The limits for clients.
 
 use super::Builder;
-use crate::choices::{Chosen, GroupStrategy};
 use crate::view::View;
-use crate::{Limit, LimitSettings, SharedSettings};
+use crate::{Limit, LimitSettings};
 
 /// A lower `memory-max` has no room for even one client, so its unit was probably forgotten.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 impl Builder<'_> {
-    pub(super) fn shared(&mut self) -> SharedSettings {
-        let mut shared = SharedSettings::read(self.values);
-        for (group, word) in self.values.map("mqtt.shared.groups") {
-            if let Some(strategy) = GroupStrategy::find(|choice| choice.name() == word) {
-                shared.groups.insert(group, strategy);
-            } else {
-                let names = GroupStrategy::names();
-                let text =
-                    format!("group {group}: {word:?} is no strategy; expected one of {names}");
-                self.refuse("mqtt.shared.groups", text);
-            }
-        }
-        shared
-    }
-
     pub(super) fn limits(&mut self) -> LimitSettings {
         let limits = LimitSettings::read(self.values);
         let maximum_clients = "mqtt.options.capabilities.maximum-clients";
