@@ -84,6 +84,8 @@ pub use flows::observe::probing::*;
 pub use mqtt::problems::{Problem, ProblemKind};
 #[doc(hidden)]
 pub use observe::attempts::Attempts;
+#[doc(hidden)]
+pub use observe::group_report::{GroupPart, GroupSelection, MemberReport, SegmentReport};
 pub use observe::metrics::Clients;
 pub use observe::probe::{
     ClientReport, Measure, Purged, QueuePage, Ranking, Rebalancing, Subscriber, Tapped,

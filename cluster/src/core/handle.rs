@@ -181,6 +181,14 @@ impl Proposer {
         self.shared.sessions_held_by(node)
     }
 
+    /// How many of [`Self::sessions_held_by`] are segments of shared groups' backlogs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segments_held_by(&self, node: NodeId) -> usize {
+        let raft = &self.shared.raft;
+        raft.look(|tables| tables.segments_held_by(node))
+    }
+
     /// Removes a member with its routes and sessions, without asking that node. Returns false if the node is a member whose
     /// last incarnation is not `incarnation`.
     ///

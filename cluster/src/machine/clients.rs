@@ -69,6 +69,13 @@ impl Machine {
         rows.filter(|(_, row)| row.holder() == Some(node)).count()
     }
 
+    /// How many of the sessions that `node` holds are segments of shared groups' backlogs. Scans all rows.
+    pub(crate) fn segments_held_by(&self, node: NodeId) -> usize {
+        let rows = self.state.clients.iter();
+        rows.filter(|(id, row)| row.holder() == Some(node) && handover::is_segment_id(id))
+            .count()
+    }
+
     /// The owner of a client id, if it has one.
     #[must_use]
     pub fn client(&self, client_id: &str) -> Option<&ClientRow> {

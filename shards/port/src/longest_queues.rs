@@ -14,8 +14,11 @@ const SHOWN_CHARS_MAX: usize = 128;
 pub struct LongestQueues(Vec<(u64, Box<str>)>);
 
 impl LongestQueues {
-    /// Keeps the queue if it is among the longest so far.
-    pub fn offer(&mut self, client_id: &str, bytes: u64) {
+    /// Keeps the queue if it is among the longest so far. The parts of a group's backlog have one name, and add up.
+    pub fn offer(&mut self, client_id: &str, mut bytes: u64) {
+        if let Some(at) = self.0.iter().position(|(_, known)| **known == *client_id) {
+            bytes += self.0.remove(at).0;
+        }
         let rank = self.0.partition_point(|(other, _)| *other >= bytes);
         if bytes > 0 && rank < QUEUES_MAX {
             self.0.truncate(QUEUES_MAX - 1);
@@ -68,7 +71,8 @@ mod tests {
         one.offer("empty", 0);
         assert!(one.is_empty());
         one.offer("short", 100);
-        one.offer("a\nb", 3 << 20);
+        one.offer("a\nb", 1 << 20);
+        other.offer("a\nb", 2 << 20);
         other.offer(&namespace::qualify_id(&namespace::of("acme", 1), "m"), 2560);
         other.offer(&"ä".repeat(1000), 1 << 30);
         one.merge(&other);

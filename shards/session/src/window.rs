@@ -97,6 +97,15 @@ impl Window {
         self.recent[..PERIODS - passed].iter().sum()
     }
 
+    /// The acknowledgements per second, over the periods that have ended among the last two seconds.
+    #[must_use]
+    pub fn done_per_sec(&self, now_ms: u64) -> f64 {
+        let is_current = now_ms < self.period_ends_ms;
+        let unfinished = if is_current { self.recent[0] } else { 0 };
+        let span_ms = (PERIODS as u32 - 1) * PERIOD_MS as u32;
+        f64::from(self.recent(now_ms) - unfinished) * 1000.0 / f64::from(span_ms)
+    }
+
     /// How many messages the member may hold.
     #[inline]
     #[must_use]

@@ -80,6 +80,7 @@ pub(crate) mod observe {
     pub(crate) mod admin;
     pub(crate) mod clients;
     pub(crate) mod events;
+    pub(crate) mod groups;
     pub(crate) mod inspect;
     pub(crate) mod probing;
     pub(crate) mod queues;

@@ -41,6 +41,8 @@ struct Entry {
 struct SegmentOf {
     filter: Arc<str>,
     lent: usize,
+    /// When a message last left it (monotonic ms).
+    taken_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -279,7 +281,14 @@ impl Groups {
 /// Segments, and the messages that they have lent.
 impl Groups {
     pub(crate) fn add_segment(&mut self, session: SessionSlot, filter: Arc<str>) {
-        self.segments.insert(session, SegmentOf { filter, lent: 0 });
+        self.segments.insert(
+            session,
+            SegmentOf {
+                filter,
+                lent: 0,
+                taken_ms: None,
+            },
+        );
     }
 
     pub(crate) fn remove_segment(&mut self, session: SessionSlot) {
@@ -304,6 +313,16 @@ impl Groups {
     /// How many of a segment's messages are lent.
     pub(crate) fn lent_count(&self, session: SessionSlot) -> usize {
         self.segments.get(&session).map_or(0, |of| of.lent)
+    }
+
+    pub(crate) fn handle_taken(&mut self, session: SessionSlot, now_ms: u64) {
+        if let Some(of) = self.segments.get_mut(&session) {
+            of.taken_ms = Some(now_ms);
+        }
+    }
+
+    pub(crate) fn taken_ms(&self, session: SessionSlot) -> Option<u64> {
+        self.segments.get(&session)?.taken_ms
     }
 
     /// A ticket for the next call of [`Self::lend`].

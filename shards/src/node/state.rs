@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::sync::atomic::AtomicU8;
 use std::sync::{Arc, OnceLock};
 
+use corqtt_codec::namespace;
 use corqtt_transport::websocket::ReverseProxies;
 
 use crate::config::{Config, Network, Options};
-use crate::groups::settings::GroupSettings;
+use crate::groups::settings::{DeclaredGroup, GroupSettings};
 use crate::limited::Limited;
 use crate::node::admission::ConnectionLimits;
 use crate::node::ban_table::BanTable;
@@ -120,6 +121,19 @@ impl NodeState {
     #[must_use]
     pub fn with_groups(self, groups: GroupSettings) -> Self {
         Self { groups, ..self }
+    }
+
+    /// The declared groups, each with its qualified filter; `None` while its tenant does not exist.
+    #[doc(hidden)]
+    pub fn declared_groups(&self) -> impl Iterator<Item = (&DeclaredGroup, Option<String>)> {
+        let qualify = |DeclaredGroup { filter, tenant }: &DeclaredGroup| {
+            Some(match tenant {
+                Some(name) => namespace::qualify(self.tenants().named(name)?.namespace(), filter),
+                None => namespace::qualify_across(filter).unwrap_or_else(|| filter.clone()),
+            })
+        };
+        let all = self.groups.declared.iter();
+        all.map(move |declared| (declared, qualify(declared)))
     }
 
     /// This node's position among the members of its cluster, below 32.

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One bounded step of each listing of filters and retained messages.
 
+use std::collections::BTreeSet;
+
 use corqtt_codec::namespace;
 use corqtt_port::inspect::{
     LEVEL_SEPARATOR, Scan, Scanned, Search, TreeCursor, TreeEntry, TreeSlice, TreeWindow,
@@ -50,6 +52,7 @@ pub(crate) fn filters(
     index: Option<&RouteIndex>,
     local_shards: StreamSet,
     scan: &Scan,
+    hidden: &BTreeSet<Box<str>>,
     cost: &mut Cost,
 ) -> Scanned<Box<str>> {
     let mut scanned = Scanned {
@@ -59,7 +62,10 @@ pub(crate) fn filters(
     };
     let mut scratch = String::new();
     let mut add = |filter: &str, cost: &mut Cost| {
-        if scan.search.finds_subject(filter, &mut scratch) && is_wanted(&mut scanned, scan) {
+        if scan.search.finds_subject(filter, &mut scratch)
+            && !hidden.contains(filter)
+            && is_wanted(&mut scanned, scan)
+        {
             cost.add(COPY_COST, 0);
             scanned.rows.push(filter.into());
         }
@@ -161,7 +167,13 @@ impl<'a> TreeStep<'a> {
         }
     }
 
-    pub(crate) fn filters(mut self, topics: &Partition, from: u64) -> TreeSlice {
+    /// `segments_of` counts the subscribers of a filter that are no clients.
+    pub(crate) fn filters(
+        mut self,
+        topics: &Partition,
+        from: u64,
+        segments_of: impl Fn(&str) -> u64,
+    ) -> TreeSlice {
         self.slice.next = Some(TreeCursor::Retained(
             self.window.root.clone().unwrap_or_default(),
         ));
@@ -171,7 +183,11 @@ impl<'a> TreeStep<'a> {
                 break;
             }
             self.cost.add(1, row.filter.len());
-            if row.subscribers > 0 {
+            let subscribers = match row.cursor < Partition::FIRST_GROUP_CURSOR {
+                true => row.subscribers,
+                false => row.subscribers.saturating_sub(segments_of(row.filter)),
+            };
+            if subscribers > 0 {
                 let shared = row
                     .filter
                     .strip_prefix("$share/")
@@ -181,7 +197,7 @@ impl<'a> TreeStep<'a> {
                     Some(_) => filter.into(),
                     None => namespace::written(None, filter),
                 };
-                self.add(&path, row.subscribers, false);
+                self.add(&path, subscribers, false);
             }
         }
         self.slice

@@ -8,6 +8,7 @@ mod clients;
 mod cluster;
 mod context;
 mod exit;
+mod groups;
 mod login;
 mod output;
 mod receivers;
@@ -87,6 +88,7 @@ fn run_at_broker(ctl: &mut Context, command: Command) -> anyhow::Result<()> {
         Command::Queue { client, limit, .. } => {
             clients::or_tenant_hint(ctl, &client, clients::queue(ctl, &client, limit.limit))
         }
+        Command::Groups(order) => groups::run(ctl, &order),
         Command::Kick {
             client,
             end_session,

@@ -66,6 +66,12 @@ impl Session {
         true
     }
 
+    /// The most messages in flight that the client and the broker allow.
+    #[must_use]
+    pub fn inflight_max(&self, limits: &Limits) -> u16 {
+        self.receive_maximum.min(limits.inflight_max)
+    }
+
     #[must_use]
     pub fn window(&self, group: &str) -> Option<&Window> {
         self.memberships.as_ref()?.window(group)

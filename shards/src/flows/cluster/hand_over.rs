@@ -11,7 +11,7 @@ use corqtt_codec::{Message, TopicFilter};
 use corqtt_port::auth::Owner;
 use corqtt_port::claims::ToCluster;
 use corqtt_port::handover::{
-    Ask, Fate, Filter, Left, Reply, SessionCopy, Step, TransferredMessage,
+    Ask, Fate, Filter, Left, Reply, SessionCopy, Step, TransferredMessage, is_segment_id,
 };
 use corqtt_port::store::{CLIENT_ID_BYTES_MAX, Op, Terms};
 use corqtt_session::{Change, DropReason, Session};
@@ -318,7 +318,9 @@ impl Shard {
         self.begin_forwarding(client_id, cut, None);
         self.declare_held(session);
         self.join_groups(session);
-        self.metrics.count_adopted();
+        if !is_segment_id(self.sessions[session].session.client_id()) {
+            self.metrics.count_adopted();
+        }
         self.meter_as(session, Role::Session);
         let inflight = self.sessions[session].session.inflight_len();
         self.metrics.inflight_changed(0, inflight);

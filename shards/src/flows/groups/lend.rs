@@ -91,6 +91,7 @@ impl Shard {
             message: entry.session.lend(waiting.position)?,
         };
         self.meter_queue(waiting.segment);
+        self.groups.handle_taken(waiting.segment, self.now.mono_ms);
         Some(lent)
     }
 

@@ -11,7 +11,6 @@ use crate::event_loop::budget::WORK_MAX;
 use crate::groups::buckets::is_ordered;
 use crate::groups::group::Group;
 use crate::groups::segments::Kind;
-use crate::groups::settings::DeclaredGroup;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -75,19 +74,12 @@ impl Shard {
 
     /// Qualifies the filters of the declared groups, at first and after a change of tenants.
     pub(crate) fn declare_groups(&mut self) {
-        let tenants = self.node.tenants();
-        let changes = tenants.changes();
+        let changes = self.node.tenants().changes();
         if !self.groups.is_on() || self.groups.has_declared_at(changes) {
             return;
         }
-        let qualify = |declared: &DeclaredGroup| {
-            let filter = &declared.filter;
-            Some(Arc::from(match &declared.tenant {
-                Some(name) => namespace::qualify(tenants.named(name)?.namespace(), filter),
-                None => namespace::qualify_across(filter).unwrap_or_else(|| filter.clone()),
-            }))
-        };
-        let filters = self.node.groups.declared.iter().filter_map(qualify);
+        let declared = self.node.declared_groups();
+        let filters = declared.filter_map(|(_, filter)| filter.map(Arc::from));
         self.groups.declare(filters.collect(), changes);
     }
 

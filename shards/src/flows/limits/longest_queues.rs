@@ -24,7 +24,8 @@ impl Shard {
         for index in from..end {
             let slot = &self.sessions[SessionSlot::new(index)];
             if slot.used && slot.session.is_paged() {
-                longest.offer(slot.session.client_id(), slot.session.queue_bytes() as u64);
+                let name = self.queue_name(SessionSlot::new(index));
+                longest.offer(&name, slot.session.queue_bytes() as u64);
             }
         }
         if end < self.sessions.slot_count() {

@@ -2,6 +2,8 @@
 //! Answers the queries of `corqtt_port::admin`, for programs that were written against them. The broker itself sends
 //! [probes](crate::Probe), which call the same methods.
 
+use std::collections::BTreeSet;
+
 use corqtt_port::admin::{Answer, Ask, Client, Query, Reply};
 use corqtt_port::inspect::{Request, Response, Scanned};
 use corqtt_port::mailbox::Sender;
@@ -19,7 +21,7 @@ impl Shard {
         let answer = match ask {
             Ask::Numbers => Answer::Numbers(Box::new(self.snapshot_metrics())),
             Ask::Client(client_id) => {
-                let session = self.sessions.find(&client_id);
+                let session = self.find_client(&client_id);
                 Answer::Client(session.map(|at| Box::new(self.client(at))))
             }
             Ask::Disconnect(client_id) if self.disconnect_by_order(&client_id) => Answer::Done,
@@ -63,7 +65,9 @@ impl Shard {
                 Some(report) => clients(vec![report], 1, None),
                 None => Response::NotHere,
             },
-            Request::Filters(scan) => Response::Names(self.scan_filters(&scan, cost)),
+            Request::Filters(scan) => {
+                Response::Names(self.scan_filters(&scan, &BTreeSet::new(), cost))
+            }
             Request::Subscribers(all) => Response::Counts(self.count_subscribers(&all, cost)),
             Request::Retained { from, search } => {
                 let step = self.scan_retained(&from, &search, cost);

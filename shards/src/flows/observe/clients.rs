@@ -2,6 +2,7 @@
 //! Describes, lists and ranks a shard's clients, one bounded step at a time.
 
 use corqtt_codec::{Message, TopicFilter, TopicName, namespace};
+use corqtt_port::handover::is_segment_id;
 use corqtt_port::inspect::{ClientDetails, Scan, Scanned, Search};
 
 use crate::access::table::Judged;
@@ -33,8 +34,14 @@ impl Shard {
         )
     }
 
+    /// The session of a client, which a segment of a backlog is not.
+    pub(super) fn find_client(&self, id: &str) -> Option<SessionSlot> {
+        let session = self.sessions.find(id);
+        session.filter(|session| !self.groups.is_segment(*session))
+    }
+
     pub(super) fn report_client(&mut self, id: &str, cost: &mut Cost) -> Option<ClientReport> {
-        let session = self.sessions.find(id)?;
+        let session = self.find_client(id)?;
         Some(ClientReport {
             overlap: self.overlap_of(session),
             ..self.describe_client(session, cost)
@@ -141,7 +148,10 @@ impl Shard {
             let slot = &self.sessions[session];
             let names = names_of(&slot.session);
             cost.add(2, names.client_id.len() + names.username.len());
-            if slot.used && search.finds_client(names.client_id, names.username, &mut scratch) {
+            if slot.used
+                && !is_segment_id(slot.session.client_id())
+                && search.finds_client(names.client_id, names.username, &mut scratch)
+            {
                 visit(self, session, &mut scanned, cost);
             }
         }

@@ -152,7 +152,7 @@ impl Shard {
     }
 
     pub(super) fn end_session_by_order(&mut self, client_id: &str, caller: Caller) {
-        let Some(session) = self.sessions.find(client_id) else {
+        let Some(session) = self.find_client(client_id) else {
             return caller.respond(Outcome::NotHere);
         };
         let connection = self.sessions[session].connection;

@@ -4,7 +4,7 @@
 //! Each probe is a bounded amount of work, and its sender waits for the answer before it sends the next. A listing is a
 //! series of probes: the sender holds the cursor, so a sender that goes away leaves nothing behind.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use corqtt_codec::{Message, TopicName};
@@ -25,6 +25,7 @@ use crate::hooks::{HookMonitor, Refusal, ShardHooks};
 use crate::mqtt::problems::Problem;
 use crate::node::ban_table::Ban;
 use crate::observe::attempts::Attempts;
+use crate::observe::group_report::{GroupPart, GroupSelection};
 use crate::observe::listing::Cost;
 use crate::observe::probe::{
     ClientReport, Purged, QueuePage, Ranking, Rebalancing, RetainedSlice, Subscriber, Tapped,
@@ -127,9 +128,13 @@ pub enum Probe {
     OpenTap(u64, Box<str>, ReplyTo<Outcome>),
     #[doc(hidden)]
     CloseTap(u64),
-    /// Scans the filters of the whole node, which every shard knows. They include any `$share/GROUP/`.
+    /// Scans the filters of the whole node, which every shard knows. They include any `$share/GROUP/`. Those in the set
+    /// are left out.
     #[doc(hidden)]
-    Filters(Scan, ReplyTo<Scanned<Box<str>>>),
+    Filters(Scan, Arc<BTreeSet<Box<str>>>, ReplyTo<Scanned<Box<str>>>),
+    /// Scans this shard's part of some shared groups, from a cursor on.
+    #[doc(hidden)]
+    Groups(GroupSelection, u64, ReplyTo<Scanned<GroupPart>>),
     /// Counts this shard's subscribers of each filter.
     #[doc(hidden)]
     CountSubscribers(Arc<[Box<str>]>, ReplyTo<Vec<u64>>),
@@ -240,7 +245,8 @@ impl Shard {
             Probe::Namespaces(id, among, to) => reply(to, self.namespaces_of(&id, &among, cost)),
             Probe::Disconnects(search, to) => reply(to, self.find_disconnects(&search, cost)),
             Probe::Attempts(to) => reply(to, self.report_attempts()),
-            Probe::Filters(scan, to) => reply(to, self.scan_filters(&scan, cost)),
+            Probe::Filters(scan, hidden, to) => reply(to, self.scan_filters(&scan, &hidden, cost)),
+            Probe::Groups(which, from, to) => reply(to, self.scan_groups(&which, from, cost)),
             Probe::CountSubscribers(all, to) => reply(to, self.count_subscribers(&all, cost)),
             Probe::Retained(from, search, to) => {
                 reply(to, self.scan_retained(&from, &search, cost))

@@ -31,10 +31,14 @@ impl Shard {
         };
         let state = &self.sessions[session].session;
         let range = state.stored_range().filter(|range| range.last >= from);
-        let messages: Vec<_> = state
-            .messages_in(from..range.map_or(u64::MAX, |range| range.first))
-            .take(READ_MAX)
-            .collect();
+        let mut end = range.map_or(u64::MAX, |range| range.first);
+        if self.groups.is_segment(session) {
+            // returned messages go to the front, so the first ones need not have the lowest numbers
+            let head = (0..).map_while(|position| Some(state.peek(position)?.seq));
+            let lowest = head.filter(|seq| *seq >= from).min();
+            end = lowest.map_or(end, |seq| end.min(seq + READ_MAX as u64));
+        }
+        let messages: Vec<_> = state.messages_in(from..end).take(READ_MAX).collect();
         match range {
             Some(range) if messages.is_empty() => {
                 self.read_stored(session, range, from, Purpose::List(to))
@@ -92,6 +96,7 @@ impl Shard {
         }
         self.record_changes(session);
         self.ask_for_page(session);
+        self.handle_segment_page(session);
         let connection = self.sessions[session].connection;
         if connection != ConnectionSlot::NONE {
             // the flush goes on with newer messages, and with retained ones that waited for room

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reports a shard's metrics, filters, topics and recent history to operators.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corqtt_codec::namespace;
@@ -39,15 +40,31 @@ impl Shard {
         }
     }
 
-    pub(super) fn scan_filters(&self, scan: &Scan, cost: &mut Cost) -> Scanned<Box<str>> {
+    pub(super) fn scan_filters(
+        &self,
+        scan: &Scan,
+        hidden: &BTreeSet<Box<str>>,
+        cost: &mut Cost,
+    ) -> Scanned<Box<str>> {
         let (topics, index) = (self.router.topics(), self.router.index());
-        listing::filters(topics, index, self.config.local_shards(), scan, cost)
+        listing::filters(
+            topics,
+            index,
+            self.config.local_shards(),
+            scan,
+            hidden,
+            cost,
+        )
     }
 
     pub(super) fn count_subscribers(&self, filters: &[Box<str>], cost: &mut Cost) -> Vec<u64> {
         cost.add(filters.len() * COPY_COST, 0);
         let topics = self.router.topics();
-        Vec::from_iter(filters.iter().map(|filter| topics.subscriber_count(filter)))
+        let count = |filter| {
+            let all = topics.subscriber_count(filter);
+            all.saturating_sub(self.count_segments(filter))
+        };
+        Vec::from_iter(filters.iter().map(|filter| count(filter)))
     }
 
     pub(super) fn scan_retained(
@@ -67,7 +84,10 @@ impl Shard {
     ) -> TreeSlice {
         let step = TreeStep::new(window, cost);
         match cursor {
-            TreeCursor::Filters(from) => step.filters(self.router.topics(), from),
+            TreeCursor::Filters(from) => {
+                let segments_of = |filter: &str| self.count_segments(filter);
+                step.filters(self.router.topics(), from, segments_of)
+            }
             TreeCursor::Retained(from) => step.retained(&self.retained, &from, self.now.wall_ms),
         }
     }
@@ -109,7 +129,7 @@ impl Shard {
     }
 
     pub(super) fn history_of(&mut self, id: &str) -> (Vec<Problem>, Vec<Arc<Disconnect>>) {
-        let activity = match self.sessions.find(id) {
+        let activity = match self.find_client(id) {
             Some(session) => Some(&self.sessions[session].activity),
             None => self.operators.ended_mut().get(self.sessions.hash(id)),
         };

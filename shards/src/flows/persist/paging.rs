@@ -236,9 +236,9 @@ impl Shard {
         } else {
             let missing = state.page_in(wanted, page.upto, messages.into_iter());
             if missing > 0 {
-                log::error!(client = state.client_id(), messages = missing; "the store has lost messages of this client's queue");
+                log::error!(client = &*self.queue_name(session), messages = missing; "the store has lost messages of this client's queue");
             }
-            state.drop_overdue(
+            self.sessions[session].session.drop_overdue(
                 self.limits.paged(),
                 self.metrics.session_drops_mut(),
                 self.now,

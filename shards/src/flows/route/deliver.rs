@@ -291,8 +291,7 @@ impl Shard {
                 self.flush(connection);
             }
         } else if let Some(limit) = slot.session.has_filled() {
-            let group = self.groups.filter_of(session).map(|filter| &**filter);
-            let client = group.unwrap_or_else(|| slot.session.client_id());
+            let client = &*self.queue_name(session);
             let is_level = self.limits.is_level(limits);
             let limit = if is_level { "queued-bytes" } else { limit };
             log::warn!(client = client, limit = limit; "its queue is full: from now on messages go as queue-full says, and are counted");

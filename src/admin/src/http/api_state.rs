@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the API's handlers keep between requests.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use corqtt_events as events;
-use corqtt_shards::NodeState;
 use corqtt_shards::hooks::HookMonitor;
 use corqtt_shards::tenants::Tenants;
+use corqtt_shards::{DeclaredGroup, NodeState};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
 use utoipa::ToSchema;
@@ -79,6 +80,17 @@ impl ApiState {
 
     pub(super) fn tenants(&self) -> Option<&Tenants> {
         self.node_state.as_deref().map(NodeState::tenants)
+    }
+
+    /// Each with its qualified filter; `None` while its tenant does not exist.
+    pub(super) fn declared_groups(&self) -> impl Iterator<Item = (&DeclaredGroup, Option<String>)> {
+        let node = self.node_state.as_deref();
+        node.into_iter().flat_map(NodeState::declared_groups)
+    }
+
+    pub(super) fn declared_filters(&self) -> BTreeSet<String> {
+        let all = self.declared_groups();
+        all.filter_map(|(_, qualified)| qualified).collect()
     }
 }
 

@@ -46,6 +46,7 @@ const ROWS: &[(&str, Reach)] = &[
     ("/api/v1/client/disconnect",          Reach::Names),
     ("/api/v1/client/session",             Reach::Names),
     ("/api/v1/client/queue",               Reach::Names),
+    ("/api/v1/group/backlog",              Reach::Names),
     ("/api/v1/dead-letters/messages",      Reach::Names),
     ("/api/v1/dead-letters/resend",        Reach::Names),
     ("/api/v1/bans",                       Reach::Names),

@@ -5,6 +5,7 @@
 //! The format is written by hand, because client libraries would rename comqtt's `bytes_received` to `bytes_received_total`.
 
 mod events;
+pub(super) mod groups;
 pub(super) mod hooks;
 pub(super) mod mqtt_bridges;
 pub(super) mod tenants;

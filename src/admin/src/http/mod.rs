@@ -18,6 +18,7 @@ mod dashboard;
 mod error;
 mod extract;
 mod files;
+mod groups;
 mod health;
 mod history;
 mod login;

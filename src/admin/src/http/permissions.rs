@@ -92,6 +92,7 @@ const ROWS: &[Row] = {
         ("GET",         "/dashboard/tenants",                  Read,       Page),
         ("GET",         "/dashboard/clients",                  Read,       Page),
         ("GET",         "/dashboard/subscriptions",            Read,       Page),
+        ("GET",         "/dashboard/groups",                   Read,       Page),
         ("GET",         "/dashboard/topics",                   Read,       Page),
         ("GET",         "/dashboard/traces",                   Read,       Page),
         ("GET",         "/dashboard/bans",                     Read,       Page),

@@ -2,6 +2,7 @@
 //! What is known to be wrong with this node. The Overview is green only if no [`Part`] reports more than a note.
 
 mod clients;
+mod groups;
 mod report;
 mod setup;
 
@@ -18,6 +19,7 @@ use corqtt_port::kernel::wall_ms;
 use corqtt_store::StoreMetrics;
 
 use self::clients::{Clients, Quotas};
+pub(crate) use self::groups::Backlogs;
 pub(crate) use self::report::{LOSS_SHOWN, NodeProblem};
 use self::report::{Part, Report};
 use self::setup::Setup;
@@ -38,15 +40,22 @@ const CERTIFICATE_WARNING_SECS: u64 = 14 * 86_400;
 pub(crate) async fn collect(
     sources: &Sources,
     recent: Recent,
+    backlogs: impl Future<Output = Backlogs>,
     names_clients: bool,
 ) -> Vec<NodeProblem> {
-    let (setup, clients) = tokio::join!(Setup::of(sources), Clients::of(sources, recent));
+    let (setup, clients, backlogs) =
+        tokio::join!(Setup::of(sources), Clients::of(sources, recent), backlogs);
     let mut problems = of_services(sources).await;
     let queues = sources.store.as_deref().map(|store| StoredQueues {
         store,
         names_clients,
     });
-    let parts: [&dyn Part; 3] = [&queues, &setup, &(&clients, &Quotas::of(sources))];
+    let parts: [&dyn Part; 4] = [
+        &queues,
+        &setup,
+        &(&clients, &Quotas::of(sources)),
+        &backlogs,
+    ];
     problems.extend(Report::of(&parts, &sources.losses));
     problems
 }

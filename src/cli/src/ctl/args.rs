@@ -108,6 +108,8 @@ pub(super) enum Command {
         #[command(flatten)]
         limit: Limit,
     },
+    /// List the shared groups, or show the members or the backlog of one
+    Groups(GroupOrder),
     /// Disconnect a client
     Kick {
         client: String,
@@ -228,6 +230,23 @@ pub(super) struct ClientSelection {
     /// Highest first
     #[arg(long, value_parser = ["received_rate", "sent_rate", "bytes", "queue", "inflight", "dropped", "refused", "reconnects"])]
     pub(super) sort: Option<String>,
+    #[command(flatten)]
+    pub(super) limit: Limit,
+}
+
+#[derive(Args)]
+pub(super) struct GroupOrder {
+    /// The NAME of $share/NAME/FILTER, or all of that
+    pub(super) group: Option<String>,
+    /// The group's topic filter, if several groups have that name
+    #[arg(long, requires = "group")]
+    pub(super) filter: Option<String>,
+    /// List the messages that wait for the group
+    #[arg(long, requires = "group")]
+    pub(super) backlog: bool,
+    /// Drop them
+    #[arg(long, requires = "group", conflicts_with = "backlog")]
+    pub(super) purge: bool,
     #[command(flatten)]
     pub(super) limit: Limit,
 }

@@ -139,18 +139,7 @@ pub(super) fn why(ctl: &Context, client: &str) -> Result<()> {
 }
 
 pub(super) fn queue(ctl: &Context, client: &str, limit: usize) -> Result<()> {
-    let (mut rows, mut next) = (Vec::new(), Some("0".to_owned()));
-    while next.is_some() && rows.len() <= limit {
-        let query = [("from", next.as_deref()), ("page_size", Some("100"))];
-        let page = ctl.get(&with_query(&of_client("/queue", client), &query))?;
-        rows.extend_from_slice(items(&page["items"]));
-        next = page["next"].as_u64().map(|next| next.to_string());
-    }
-    ctl.list(QUEUE, &rows[..limit.min(rows.len())], 0)?;
-    if rows.len() > limit {
-        tell(&format!("the first {limit}; --limit shows more"));
-    }
-    Ok(())
+    ctl.list_from_cursor(QUEUE, &of_client("/queue", client), limit)
 }
 
 /// The session's queued messages and subscriptions.
@@ -172,13 +161,22 @@ pub(super) fn purge(ctl: &Context, client: &str) -> Result<()> {
     ctl.confirm(&format!(
         "this drops the {queued} queued messages of {client}"
     ))?;
+    purge_all(ctl, &of_client("/queue", client))
+}
+
+/// Repeats a purge until it is complete.
+pub(super) fn purge_all(ctl: &Context, path: &str) -> Result<()> {
     let mut purged = 0;
     loop {
-        let step = ctl.ask(Method::DELETE, &of_client("/queue", client))?;
+        let mut step = ctl.ask(Method::DELETE, path)?;
         purged += step["purged"].as_u64().unwrap_or_default();
         let text = format!("dropped {purged} messages");
         if step["complete"] != false {
-            return ctl.changed(&json!({"purged": purged}), &text);
+            let mut answer = json!({"purged": purged});
+            if let Some(nodes) = step.get_mut("missing_nodes") {
+                answer["missing_nodes"] = nodes.take();
+            }
+            return ctl.changed(&answer, &text);
         }
         tell(&text);
     }

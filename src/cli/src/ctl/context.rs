@@ -174,6 +174,30 @@ impl Context {
         self.list(table, &rows, total)
     }
 
+    /// Prints the first rows of a route whose pages name the next one.
+    pub(super) fn list_from_cursor(
+        &self,
+        table: &[Column],
+        path: &str,
+        limit: usize,
+    ) -> Result<()> {
+        let (mut rows, mut from) = (Vec::new(), None);
+        loop {
+            let query = [("from", from.as_deref()), ("page_size", Some("100"))];
+            let page = self.get(&with_query(path, &query))?;
+            rows.extend_from_slice(items(&page["items"]));
+            from = Some(plain(&page["next"])).filter(|next| !next.is_empty());
+            if from.is_none() || rows.len() > limit {
+                break;
+            }
+        }
+        self.list(table, &rows[..limit.min(rows.len())], 0)?;
+        if rows.len() > limit {
+            tell(&format!("the first {limit}; --limit shows more"));
+        }
+        Ok(())
+    }
+
     pub(super) fn show(&self, json: &Value, for_people: impl FnOnce()) {
         match self.flags.json {
             true => _ = output::print_json(json),

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::nodes::{find_member, no_member};
+use super::peers::held_by;
 use super::request::NodeRequest;
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::{Params, PathParts};
@@ -76,13 +77,13 @@ pub(super) async fn adopt(
         .unwrap_or(None)
         .and_then(|age| SystemTime::now().checked_sub(age))
         .map(|time| humantime::format_rfc3339_seconds(time).to_string());
-    let (adopter, sessions) = (holder.name, proposer.sessions_held_by(row.node));
+    let (adopter, (_, held)) = (holder.name, held_by(proposer, row));
     let since = match &complete_until {
         Some(time) => format!("after {time}"),
         None => format!("while {adopter} was down or behind"),
     };
     let may_be_missing = format!(
-        "the copy on {adopter} may lack what {name} stored {since}, for its {sessions} sessions and its outboxes: \
+        "the copy on {adopter} may lack what {name} stored {since}, for its {held} and its outboxes: \
          such messages are lost, and those that were delivered then come again"
     );
     if !confirmation.force {

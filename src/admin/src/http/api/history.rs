@@ -1,11 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The metric history of this node or of all nodes, and what is wrong with each now.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::groups;
 use super::peers::{Envelope, member_named};
 use super::request::NodeRequest;
 use crate::http::error::{Answer, Failure};
@@ -108,7 +111,7 @@ pub(crate) struct NodeHistory {
     samples: Vec<Sample>,
 }
 
-async fn report(sources: &Sources, request: HistoryRequest) -> Result<NodeHistory, Failure> {
+async fn report(sources: &Arc<Sources>, request: HistoryRequest) -> Result<NodeHistory, Failure> {
     let HistoryRequest {
         query,
         names_clients,
@@ -123,7 +126,7 @@ async fn report(sources: &Sources, request: HistoryRequest) -> Result<NodeHistor
     let current = sources.history.current(&now, with_shards);
     let recent = sources.history.recent(&current, LOSS_SHOWN);
     let samples = sources.history.since(from, with_shards);
-    let all = problems::collect(sources, recent, names_clients)
+    let all = problems::collect(sources, recent, groups::backlogs(sources), names_clients)
         .await
         .into_iter();
     let (notes, findings): (Vec<_>, Vec<_>) = all.partition(NodeProblem::is_note);

@@ -9,6 +9,8 @@ pub(super) mod clients;
 pub(super) mod dead_letters;
 pub(super) mod evidence;
 pub(super) mod filters;
+pub(super) mod group_backlog;
+pub(super) mod groups;
 pub(crate) mod membership;
 pub(super) mod publish;
 pub(super) mod queue;

@@ -19,6 +19,7 @@ pub(crate) mod comparison;
 mod dead_letters;
 mod diagnosis;
 mod drain;
+mod groups;
 mod history;
 mod joining;
 mod live;
@@ -94,6 +95,10 @@ pub(super) fn routes() -> (OpenApiRouter<Arc<Sources>>, Permissions) {
         (routes!(client::end_session),                           Admin,      Api),
         (routes!(client::queue),                                 Admin,      Account),
         (routes!(client::purge),                                 Admin,      Account),
+        (routes!(groups::list),                                  Read,       Api),
+        (routes!(groups::one),                                   Read,       Api),
+        (routes!(groups::backlog),                               Admin,      Account),
+        (routes!(groups::purge),                                 Admin,      Account),
         (routes!(tenants::list),                                 Read,       Api),
         (routes!(tenants::one),                                  Read,       Api),
         (routes!(tenants::put),                                  Admin,      Api),
@@ -181,6 +186,11 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &local::evidence::EVIDENCE,
     &local::filters::FILTERS,
     &local::filters::FILTERS_FROM,
+    &local::group_backlog::GROUP_BACKLOG,
+    &local::group_backlog::PURGE_GROUP,
+    &local::groups::GROUP_FIGURES,
+    &local::groups::GROUP_MEMBERS,
+    &local::groups::RANK_GROUPS,
     &local::membership::DRAINING,
     &local::membership::LEAVE,
     &local::membership::LINKS,

@@ -16,7 +16,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::backlogs;
 use super::local::membership::{DRAINING, LEAVE, LINKS, Link};
-use super::peers::NodeAnswer;
+use super::peers::{NodeAnswer, held_by};
 use super::statistics::{ONLINE, OVERALL};
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::{Params, PathParts};
@@ -192,26 +192,26 @@ async fn order_leave(sources: &Arc<Sources>, name: &str) -> Result<bool, Failure
 async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Value, Failure> {
     let status = proposer.status();
     let row = &dead(&status, name)?.row;
-    let sessions = proposer.sessions_held_by(row.node);
+    let (sessions, held) = held_by(proposer, row);
     let backlog = backlogs::of_member(proposer, name);
     if !force {
         let mut loss = if proposer.is_starting(row.node) {
-            format!("{name} is starting, and has {sessions} sessions; wait for it, or stop it")
+            format!("{name} is starting, and has {held}; wait for it, or stop it")
         } else if proposer.last_copy(row.node).is_some() {
             format!(
-                "one copy of the store of {name} is left, with {sessions} sessions; save them with POST /api/v1/node/{name}/adopt, \
+                "one copy of the store of {name} is left, with {held}; save them with POST /api/v1/node/{name}/adopt, \
              or give them up with ?force=true"
             )
         } else if proposer.awaits_adoption(row.node) {
             format!(
-                "the store of {name} is not adopted yet, and has {sessions} sessions left; wait until /api/v1/cluster/stores shows \
+                "the store of {name} is not adopted yet, and has {held} left; wait until /api/v1/cluster/stores shows \
              it as adopted, or give it up with ?force=true"
             )
         } else if proposer.is_adopted(row.node) {
             format!("with {name} go 0 sessions: its store is adopted; confirm with ?force=true")
         } else {
             format!(
-                "with {name} go {sessions} sessions that only its store has, what is queued for them, and what its outboxes \
+                "with {name} go {held} that only its store has, what is queued for them, and what its outboxes \
              still hold for other nodes; \
              start it again to keep them, or give them up with ?force=true"
             )

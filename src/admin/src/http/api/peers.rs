@@ -249,6 +249,19 @@ pub(super) fn members(proposer: &Proposer) -> Vec<NodeRow> {
     members
 }
 
+/// The clients' sessions that a member holds, and words for all that it holds, such as `3 sessions`.
+pub(super) fn held_by(proposer: &Proposer, member: &NodeRow) -> (usize, String) {
+    let segments = proposer.segments_held_by(member.node);
+    let sessions = proposer
+        .sessions_held_by(member.node)
+        .saturating_sub(segments);
+    let groups = match segments {
+        0 => "",
+        _ => " and a part of the backlogs of shared groups",
+    };
+    (sessions, format!("{sessions} sessions{groups}"))
+}
+
 pub(super) fn member_named(sources: &Sources, name: &str) -> Result<NodeRow, Failure> {
     let mut members = members(sources.proposer()?).into_iter();
     let member = members.find(|member| member.name == name);

@@ -2,19 +2,25 @@
 //! The statistics, metrics and settings of this node.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use corqtt_cluster::Proposer;
+use corqtt_shards::GroupSelection;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use super::request::NodeRequest;
 use crate::http::error::{Answer, Failure};
-use crate::http::metrics;
 use crate::http::sources::{Shared, Sources};
+use crate::http::{groups, metrics};
 use crate::metrics::Overall;
+
+/// How long a scrape waits for the figures of the shared groups.
+const GROUPS_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) const OVERALL: NodeRequest<(), Overall> =
     NodeRequest::quick("Overall", |sources, ()| Box::pin(read(sources)));
@@ -82,6 +88,11 @@ pub(super) async fn prometheus(State(sources): Shared) -> Result<Response, Failu
     let replication = sources.cluster.as_ref().and_then(Proposer::replication);
     text.extend(replication.map(|copies| metrics::of_stores(&copies.local_status())));
     text.extend(sources.api.tenants().map(metrics::tenants::text));
+    // the other metrics must not wait for a busy shard, and a part of its groups would mislead an autoscaler
+    let scan = groups::figures(&sources, &GroupSelection::All);
+    if let Ok(Ok(all)) = timeout(GROUPS_MAX, scan).await {
+        text += &metrics::groups::text(all, &sources.api.declared_filters());
+    }
     text.extend(sources.api.hooks.as_deref().map(metrics::hooks::text));
     text.push_str(&metrics::mqtt_bridges::text(
         &sources.bridge_reports().await,

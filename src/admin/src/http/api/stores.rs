@@ -20,7 +20,7 @@ pub(super) struct Store {
     copies: Vec<StoreCopy>,
     /// The node is dead, and can be removed without a loss.
     adopted: bool,
-    /// The sessions of a dead node that no other has yet. Null unless the node is dead.
+    /// The sessions of a dead node that no other has yet, with the parts of shared groups' backlogs. Null unless the node is dead.
     sessions_left: Option<u64>,
     /// The store has as many current copies as `cluster.replicas` and the number of nodes allow.
     complete: bool,

@@ -13,7 +13,7 @@ pub(super) struct Context {
     /// This node's name, in a cluster.
     pub(super) node: Option<String>,
     pub(super) members: BTreeSet<String>,
-    /// The address has the parameter `id`, which selects one client or trace.
+    /// The address has the parameter `id`, which selects one client, group or trace.
     pub(super) has_id: bool,
     /// The address has the parameter `tenant`.
     pub(super) tenant: Option<String>,
@@ -52,6 +52,7 @@ const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
             ("traces", "Traces"),
             ("topics", "Topics"),
             ("subscriptions", "Subscriptions"),
+            ("groups", "Groups"),
             ("retained", "Retained"),
             ("publish", "Publish"),
             ("system", "System"),
@@ -77,11 +78,12 @@ const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
 ];
 
 /// The pages that can show one tenant.
-const OF_TENANT: [&str; 8] = [
+const OF_TENANT: [&str; 9] = [
     "clients",
     "traces",
     "topics",
     "subscriptions",
+    "groups",
     "retained",
     "publish",
     "auth",
@@ -138,7 +140,7 @@ pub(super) fn frame(context: &Context, page: &Page) -> Markup {
 /// Chooses whose clients, topics or users a page shows. `shell.js` follows a change.
 fn tenant_choice(context: &Context, page: &Page) -> Markup {
     let names = BTreeSet::from_iter(context.tenants.iter().chain(&context.tenant));
-    let lists_all = matches!(page.name, "auth" | "traces");
+    let lists_all = matches!(page.name, "auth" | "traces" | "groups");
     html! {
         @if !names.is_empty() {
             div class="field" {

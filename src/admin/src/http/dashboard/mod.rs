@@ -3,6 +3,7 @@
 
 mod assets;
 mod client_pages;
+mod group_pages;
 mod layout;
 mod pages;
 
@@ -47,6 +48,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .route("/dashboard/topics", page(pages::topics))
         .route("/dashboard/system", page(pages::system))
         .route("/dashboard/subscriptions", page(pages::subscriptions))
+        .route("/dashboard/groups", page(group_pages::groups))
         .route("/dashboard/retained", page(pages::retained))
         .route("/dashboard/publish", page(pages::publish))
         .route("/dashboard/webhooks", page(pages::webhooks))

@@ -12,7 +12,7 @@ use corqtt_store::backup::{Manifest, StaleSession, StoreInfo};
 use futures_util::future::join_all;
 
 use crate::http::api::local::backup::{BACKUP, BackupStep};
-use crate::http::api::peers::Missing;
+use crate::http::api::peers::{Missing, held_by};
 use crate::http::backup_source::{Reply, Step, failed};
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
@@ -201,9 +201,9 @@ fn lacks_store(cluster: &Proposer, member: &NodeRow) -> Failure {
             "which is down, and no running node has a copy; start or remove the node".to_owned(),
         )
     };
-    let sessions = cluster.sessions_held_by(*node);
+    let (_, held) = held_by(cluster, member);
     failed(format!(
-        "a backup would lack the {sessions} sessions and the outboxes of {name}, {why}"
+        "a backup would lack the {held} and the outboxes of {name}, {why}"
     ))
     .transient(is_transient)
 }

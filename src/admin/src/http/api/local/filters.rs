@@ -4,16 +4,18 @@
 //! Every shard can read all filters of the node. The first shard lists them, so each comes once without a merge; then all
 //! shards count the subscribers of those that are returned.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corqtt_port::inspect::Scanned;
-use corqtt_shards::Probe;
+use corqtt_shards::{GroupSelection, Probe};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::http::api::paging::{Found, Slice, Window};
 use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
+use crate::http::groups;
 use crate::http::sources::Sources;
 
 pub(crate) const FILTERS: NodeRequest<Window, Found<Filter>> =
@@ -35,9 +37,9 @@ pub(crate) struct Filter {
 
 async fn find(sources: &Sources, mut window: Window) -> Result<Found<Filter>, Failure> {
     let mut found = Found::NONE;
-    let mut cursor = Some(0);
+    let (hidden, mut cursor) = (memberless_groups(sources).await?, Some(0));
     while let Some(from) = cursor {
-        let step = scan(sources, from, &window).await?;
+        let step = scan(sources, from, &window, &hidden).await?;
         window.advance(step.matched);
         found.total += step.matched;
         found.items.extend(counted(sources, step.rows).await?);
@@ -48,10 +50,10 @@ async fn find(sources: &Sources, mut window: Window) -> Result<Found<Filter>, Fa
 
 pub(crate) async fn next(sources: &Sources, from: u64) -> Result<Slice<Filter, u64>, Failure> {
     let all = Window::first(u64::MAX, "");
-    let mut step = scan(sources, from, &all).await?;
+    let mut step = scan(sources, from, &all, &Arc::default()).await?;
     step.rows.sort_unstable();
     let mut items = counted(sources, step.rows).await?;
-    // The last subscriber may have left between the two requests.
+    // The last subscriber may have left between the two requests, and a group may have only a backlog.
     items.retain(|item| item.count > 0);
     Ok(Slice {
         items,
@@ -59,8 +61,24 @@ pub(crate) async fn next(sources: &Sources, from: u64) -> Result<Slice<Filter, u
     })
 }
 
-async fn scan(sources: &Sources, from: u64, window: &Window) -> Result<Scanned<Box<str>>, Failure> {
-    let probe = |to| Probe::Filters(window.scan(&sources.scope, from), to);
+/// The groups that have only a backlog on this node. The routes do not tell a backlog from a member.
+async fn memberless_groups(sources: &Sources) -> Result<Arc<BTreeSet<Box<str>>>, Failure> {
+    let with_backlog = groups::figures(sources, &GroupSelection::WithSegments).await?;
+    let filters = with_backlog.keys().map(|filter| Box::from(&**filter));
+    let all = groups::figures(sources, &GroupSelection::Named(filters.collect())).await?;
+    let memberless = all.iter().filter(|(_, part)| part.members == 0);
+    Ok(Arc::new(
+        memberless.map(|(filter, _)| Box::from(&**filter)).collect(),
+    ))
+}
+
+async fn scan(
+    sources: &Sources,
+    from: u64,
+    window: &Window,
+    hidden: &Arc<BTreeSet<Box<str>>>,
+) -> Result<Scanned<Box<str>>, Failure> {
+    let probe = |to| Probe::Filters(window.scan(&sources.scope, from), hidden.clone(), to);
     Ok(sources.shards.ask(0, probe).await?)
 }
 

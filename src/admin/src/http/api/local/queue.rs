@@ -1,8 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The queue of a session on this node.
 
+use std::iter::Sum;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corqtt_port::handover::is_segment_id;
 use corqtt_session::TransferredMessage;
 use corqtt_shards::Probe;
 use serde::{Deserialize, Serialize};
@@ -15,7 +18,7 @@ use crate::http::error::Failure;
 use crate::http::scope::Scope;
 use crate::http::sources::Sources;
 
-const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// How long one request purges. It leaves a peer time to answer.
 const PURGE_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -71,16 +74,23 @@ impl QueuedMessage {
     }
 }
 
+/// The qualified form of an id that a client can have.
+fn client_id(sources: &Sources, id: &str) -> Result<Arc<str>, Failure> {
+    let qualified = Some(sources.scope.id(id)).filter(|id| !is_segment_id(id));
+    qualified.ok_or_else(|| no_session(id))
+}
+
 async fn read(sources: &Sources, reading: &Reading) -> Result<QueuePage, Failure> {
     let &Reading {
         ref id,
         from,
         limit,
     } = reading;
+    let qualified = client_id(sources, id)?;
     let (mut items, mut next) = (Vec::<QueuedMessage>::new(), Some(from));
     // one message more shows whether there is a next page
     while let Some(from) = next.filter(|_| items.len() <= limit) {
-        let probe = |to| Probe::ReadQueue(sources.scope.id(id), from, to);
+        let probe = |to| Probe::ReadQueue(qualified.clone(), from, to);
         let read = sources.shards.ask_owner(probe).await?;
         let (_, page) = read.ok_or_else(|| no_session(id))?;
         let wanted = page.messages.iter().take(limit + 1 - items.len());
@@ -94,20 +104,41 @@ async fn read(sources: &Sources, reading: &Reading) -> Result<QueuePage, Failure
     Ok(QueuePage { items, next })
 }
 
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Purge {
-    purged: u64,
+    pub(super) purged: u64,
     /// False if the queue was too long for one request; repeat it.
     complete: bool,
 }
 
+impl Sum for Purge {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        let (purged, complete) = parts.fold((0, true), |(purged, complete), part| {
+            (purged + part.purged, complete && part.complete)
+        });
+        Self { purged, complete }
+    }
+}
+
 async fn purge(sources: &Sources, id: &str) -> Result<Purge, Failure> {
-    let (probes, began) = (&sources.shards, Instant::now());
+    let purge = purge_session(sources, &client_id(sources, id)?, Instant::now()).await?;
+    purge.ok_or_else(|| no_session(id))
+}
+
+/// Purges for a request that `began` then. `None`: this node has no session with this qualified id.
+pub(super) async fn purge_session(
+    sources: &Sources,
+    id: &Arc<str>,
+    began: Instant,
+) -> Result<Option<Purge>, Failure> {
+    let probes = &sources.shards;
     let (mut purged, mut next) = (0, Some(u64::MAX));
     while let Some(upto) = next.filter(|_| began.elapsed() < PURGE_TIME_MAX) {
-        let probe = |to| Probe::Purge(sources.scope.id(id), upto, to);
-        let step = probes.ask_owner(probe).await?;
-        let (shard, step) = step.ok_or_else(|| no_session(id))?;
+        let probe = |to| Probe::Purge(id.clone(), upto, to);
+        let Some((shard, step)) = probes.ask_owner(probe).await? else {
+            let complete = false;
+            return Ok((purged > 0).then_some(Purge { purged, complete }));
+        };
         if step.is_refused {
             return Err(Failure::conflict(
                 "the session is moving to another node, or its node is cut off; try again",
@@ -117,8 +148,8 @@ async fn purge(sources: &Sources, id: &str) -> Result<Purge, Failure> {
         (purged, next) = (purged + step.messages, step.next);
     }
     sources.api.scans.clear();
-    Ok(Purge {
+    Ok(Some(Purge {
         purged,
         complete: next.is_none(),
-    })
+    }))
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The messages that wait for one client.
+// The messages that wait for one client or group.
 
 import { get, send, url } from './api.js';
 import { report } from './client-actions.js';
@@ -27,22 +27,27 @@ function row(message) {
   return { key: String(message.sequence), cells };
 }
 
+/** @param {string} id */
+export const queueTable = (id) => waitingTable(find('#queue'), ROUTE, { id }, row);
+
 /**
- * @param {string} id
+ * @param {HTMLElement} panel
+ * @param {string} route whose pages name the next one
+ * @param {import('./api.js').Query} query
+ * @param {(message: any, index: number) => import('./table.js').Row} toRow
  * @returns {(count: number) => void} takes the number of messages that wait
  */
-export function queueTable(id) {
-  const panel = find('#queue');
-  /** Where the pages up to the current one begin. */
-  let starts = [0];
+export function waitingTable(panel, route, query, toRow) {
+  /** @type {(number | string)[]} Where the pages after the first begin, up to the current one. */
+  let starts = [];
   let waiting = 0;
   const poller = new Poller(panel, 5000, async (signal) => {
-    const { items, next } = waiting > 0 ? await get(ROUTE, { id, from: starts.at(-1), page_size: 10 }, signal) : { items: [], next: null };
-    fillTable(panel, items.map(row), 'No message waits here.');
-    const previous = starts.length > 1 && button('Previous', () => turnTo(starts.slice(0, -1)));
+    const { items, next } = waiting > 0 ? await get(route, { ...query, from: starts.at(-1), page_size: 10 }, signal) : { items: [], next: null };
+    fillTable(panel, items.map(toRow), 'No message waits here.');
+    const previous = starts.length > 0 && button('Previous', () => turnTo(starts.slice(0, -1)));
     render(find('.pager', panel), previous, next !== null && button('Next', () => turnTo([...starts, next])));
   });
-  /** @param {number[]} pages */
+  /** @param {(number | string)[]} pages */
   function turnTo(pages) {
     starts = pages;
     poller.refresh();
@@ -52,19 +57,28 @@ export function queueTable(id) {
     waiting = total;
     panel.hidden = total === 0;
     render(find('.total', panel), count(total));
-    if (wasEmpty !== (total === 0)) turnTo([0]);
+    if (wasEmpty !== (total === 0)) turnTo([]);
   };
+}
+
+/**
+ * Repeats a purge until it is complete.
+ * @param {string} address
+ * @returns {Promise<{purged: number, missing: string[]}>}
+ */
+export async function purgeAll(address) {
+  for (let total = 0; ; ) {
+    const { purged, complete, missing_nodes = [] } = await send('DELETE', address);
+    total += purged;
+    if (complete) return { purged: total, missing: missing_nodes };
+  }
 }
 
 /** @param {import('./client-actions.js').Client} client */
 export function purgeButton({ id, queue }) {
   async function action() {
-    let total = 0;
-    for (let isComplete = false; !isComplete; ) {
-      const { purged, complete } = await send('DELETE', url(ROUTE, { id }));
-      [total, isComplete] = [total + purged, complete];
-    }
-    report(id, `lost ${plural(total, 'queued message')}`);
+    const { purged } = await purgeAll(url(ROUTE, { id }));
+    report(id, `lost ${plural(purged, 'queued message')}`);
   }
   const effect = `Nobody gets its ${plural(queue, 'queued message')}, not even another member of a shared group. Its subscriptions and its messages in flight stay.`;
   const ask = () => openDialog({ title: 'Purge this queue?', body: [literal(id), h('p', {}, effect)], verb: 'Purge queue', action });

@@ -1,0 +1,176 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Describes a shard's part of the shared groups, one bounded step at a time.
+
+use std::borrow::Cow;
+
+use corqtt_codec::{QoS, namespace};
+use corqtt_port::inspect::Scanned;
+use corqtt_session::Window;
+use corqtt_topics::{GroupView, Subscription};
+
+use crate::groups::segments::{Kind, Segment, Tag};
+use crate::observe::group_report::{GroupPart, GroupSelection, MemberReport, SegmentReport};
+use crate::observe::listing::{COPY_COST, Cost};
+use crate::shard::Shard;
+use crate::slot::SessionSlot;
+
+impl Shard {
+    /// The cursor's low half is the place of a group in the selection. Its high half counts that group's members that are done.
+    pub(super) fn scan_groups(
+        &self,
+        selection: &GroupSelection,
+        from: u64,
+        cost: &mut Cost,
+    ) -> Scanned<GroupPart> {
+        let (first, mut position) = (from as u32, (from >> 32) as u32);
+        let lists_members = matches!(selection, GroupSelection::Members(_));
+        let (mut rows, mut next) = (Vec::new(), None);
+        'groups: for (place, view) in self.select_groups(selection, first) {
+            let skipped = std::mem::take(&mut position) * u32::from(place == first);
+            if cost.is_spent() {
+                next = Some(place.into());
+                break;
+            }
+            cost.add(1, 0);
+            let Some(view) = view else { continue };
+            let mut part = self.begin_group_part(view, skipped == 0, cost);
+            for at in skipped..view.member_count() {
+                if cost.is_spent() && at > skipped {
+                    next = Some(u64::from(at) << 32 | u64::from(place));
+                    rows.push(part);
+                    break 'groups;
+                }
+                let (client, subscription) = view.member(at);
+                let session = SessionSlot::of(client);
+                if !self.groups.is_segment(session) {
+                    self.add_member(&mut part, (session, subscription), lists_members, cost);
+                }
+            }
+            rows.push(part);
+        }
+        Scanned {
+            matched: rows.len() as u64,
+            rows,
+            next,
+        }
+    }
+
+    /// The places of a selection from `first` on, each with its group if that is to be described.
+    fn select_groups<'a>(
+        &'a self,
+        selection: &'a GroupSelection,
+        first: u32,
+    ) -> Box<dyn Iterator<Item = (u32, Option<GroupView<'a>>)> + 'a> {
+        let topics = self.router.topics();
+        let views: Box<dyn Iterator<Item = _>> = match selection {
+            GroupSelection::All => {
+                let is_wanted = |view: &GroupView<'_>| self.me.0 == 0 || view.member_count() > 0;
+                let all = topics.groups_from(first);
+                return Box::new(all.map(move |(slot, view)| (slot, Some(view).filter(is_wanted))));
+            }
+            GroupSelection::WithSegments => {
+                Box::new(self.groups.iter().skip(first as usize).map(|group| {
+                    let has_segments = !group.segments.all().is_empty();
+                    topics.group(&group.filter).filter(|_| has_segments)
+                }))
+            }
+            GroupSelection::Named(filters) => {
+                let rest = filters.iter().skip(first as usize);
+                Box::new(rest.map(|filter| topics.group(filter)))
+            }
+            GroupSelection::Members(filter) => Box::new(std::iter::once(topics.group(filter))),
+        };
+        Box::new((first..).zip(views))
+    }
+
+    fn begin_group_part(&self, view: GroupView<'_>, is_first: bool, cost: &mut Cost) -> GroupPart {
+        let group = self.groups.get(view.filter()).filter(|_| is_first);
+        let segments = group.iter().flat_map(|group| group.segments.all());
+        let segments = Vec::from_iter(segments.map(|segment| self.describe_segment(segment)));
+        cost.add((1 + segments.len()) * COPY_COST, view.filter().len());
+        GroupPart {
+            filter: view.filter().clone(),
+            is_persistent: view.is_persistent(),
+            is_online: view.is_online(),
+            segments,
+            member_count: 0,
+            online_count: 0,
+            held: 0,
+            done_per_sec: 0.0,
+            members: Vec::new(),
+        }
+    }
+
+    fn describe_segment(&self, segment: &Segment) -> SegmentReport {
+        let state = &self.sessions[segment.session].session;
+        let taken_ms = self.groups.taken_ms(segment.session);
+        SegmentReport {
+            client_id: segment.client_id.clone(),
+            is_declined: segment.kind == Kind::Declined,
+            messages: state.queue_len() as u64,
+            bytes: state.queue_bytes() as u64,
+            age_secs: self.waited_secs(segment).unwrap_or(0).into(),
+            taken_secs_ago: taken_ms.map(|at_ms| self.now.mono_ms.saturating_sub(at_ms) / 1000),
+        }
+    }
+
+    fn add_member(
+        &self,
+        part: &mut GroupPart,
+        (session, subscription): (SessionSlot, Subscription),
+        is_listed: bool,
+        cost: &mut Cost,
+    ) {
+        let (state, now_ms) = (&self.sessions[session].session, self.now.mono_ms);
+        let window = state.window(&part.filter);
+        let held = window.map_or(0, Window::held);
+        let done_per_sec = window.map_or(0.0, |window| window.done_per_sec(now_ms));
+        cost.add(2, part.filter.len());
+        part.member_count += 1;
+        part.online_count += u64::from(state.is_connected());
+        part.held += u64::from(held);
+        part.done_per_sec += done_per_sec;
+        if is_listed {
+            let fixed = self.node.groups.window(&part.filter).map(u32::from);
+            let size = fixed.or_else(|| Some(window?.size(now_ms)));
+            let size_max = state.inflight_max(self.limits.session()).into();
+            let takes = state.is_connected() && subscription.qos > QoS::AtMostOnce;
+            cost.add(COPY_COST, state.client_id().len());
+            part.members.push(MemberReport {
+                client_id: namespace::split_id(state.client_id()).1.into(),
+                is_online: state.is_connected(),
+                is_persistent: state.is_persistent(),
+                qos: subscription.qos,
+                held,
+                window: size.filter(|_| takes).map(|size| size.min(size_max)),
+                done: window.map_or(0, Window::done),
+                done_per_sec,
+            });
+        }
+    }
+
+    /// What operators know a session's queue by: its client id, or for a segment its group's filter in the form of one.
+    pub(crate) fn queue_name(&self, session: SessionSlot) -> Cow<'_, str> {
+        let Some(filter) = self.groups.filter_of(session) else {
+            return self.sessions[session].session.client_id().into();
+        };
+        match namespace::of_subject(filter) {
+            Some(own) => namespace::qualify_id(own, &namespace::written(Some(own), filter)).into(),
+            None => namespace::written(None, filter),
+        }
+    }
+
+    /// The subscribers of a filter that are no clients.
+    pub(super) fn count_segments(&self, filter: &str) -> u64 {
+        let group = self.groups.get(filter);
+        group.map_or(0, |group| group.segments.all().len() as u64)
+    }
+}
+
+impl SegmentReport {
+    /// When a message of a segment's queue joined it (Unix time), by its subscription identifiers; `None` if that is not known.
+    #[must_use]
+    pub fn arrived_secs(ids: &[u32]) -> Option<u64> {
+        Some(Tag::of_ids(ids).arrived_secs.into()).filter(|secs| *secs > 0)
+    }
+}
