@@ -210,7 +210,7 @@ pub(super) async fn one(
     let (filter, is_declared) = which.find(&sources).await?;
     let request = (filter, paging.window_from_start()?);
     let mut gathered = GROUP_MEMBERS.gather(&sources, &request).await;
-    let (parts, members): (Vec<_>, Vec<_>) = gathered.items().unzip();
+    let (parts, members): (Vec<_>, Vec<_>) = gathered.values().unzip();
     let (mut figures, mut members) = (Figures::default(), Found::from_iter(members));
     parts.iter().for_each(|part| figures.add(part));
     keep_first(&mut members.items, request.1.take);

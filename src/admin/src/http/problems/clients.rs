@@ -93,7 +93,7 @@ impl Clients {
         let (held, max) = (recent.held_bytes >> 20, maxima.memory_bytes >> 20);
         to.warning(
             is_near(recent.held_bytes, maxima.memory_bytes),
-            &format!("it holds {held} MiB of its memory-max of {max} MiB; raise that, or find the longest queues with corqtt ctl clients --sort queue"),
+            &format!("it holds {held} MiB of its memory-max of {max} MiB; raise that, or find the longest queues with corqtt ctl clients --sort queue, and corqtt ctl groups"),
         );
         let (clients, max) = (recent.clients, maxima.connections);
         to.warning(

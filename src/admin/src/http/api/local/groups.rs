@@ -25,8 +25,7 @@ pub(crate) const GROUP_FIGURES: NodeRequest<Vec<String>, BTreeMap<String, Figure
     NodeRequest::slow("GroupFigures", |sources, filters| {
         Box::pin(figures(sources, filters))
     });
-/// `None` if no node has a member or a backlog.
-pub(crate) const GROUP_MEMBERS: NodeRequest<(String, Window), Option<(Figures, Found<Member>)>> =
+pub(crate) const GROUP_MEMBERS: NodeRequest<(String, Window), (Figures, Found<Member>)> =
     NodeRequest::slow("GroupMembers", |sources, (filter, window)| {
         Box::pin(members(sources, filter, window))
     });
@@ -132,12 +131,12 @@ async fn members(
     sources: &Sources,
     filter: &str,
     window: &Window,
-) -> Result<Option<(Figures, Found<Member>)>, Failure> {
+) -> Result<(Figures, Found<Member>), Failure> {
     let (node, search) = (own_name(sources), sources.scope.search(&window.search));
-    let (mut figures, mut found, mut scratch) = (None::<Figures>, Found::NONE, String::new());
+    let (mut figures, mut found, mut scratch) = (Figures::default(), Found::NONE, String::new());
     let selection = GroupSelection::Members(filter.into());
     groups::scan(sources, &selection, |_, part| {
-        figures.get_or_insert_default().add_part(&part);
+        figures.add_part(&part);
         for report in part.members {
             if search.finds(&report.client_id, &mut scratch) {
                 found.total += 1;
@@ -147,5 +146,5 @@ async fn members(
         keep_first(&mut found.items, window.take);
     })
     .await?;
-    Ok(figures.map(|figures| (figures, found)))
+    Ok((figures, found))
 }
