@@ -11,7 +11,7 @@ PARTS = {
     "rust-api": ("rust-api",),
     "protocol": ("behaviour", "wire", "transports"),
     "clients": ("mqttjs", "go", "mosquitto", "browser", "dashboard", "inputs", "api"),
-    "services": ("auth", "kafka", "bridges", "events", "tenants", "sinks"),
+    "services": ("auth", "kafka", "bridges", "events", "tenants", "groups", "sinks"),
     "stores": ("stores", "crash", "hostile", "compatibility"),
     "cluster": ("cluster", "upgrade", "deploy"),
     "differential": ("differential",),

@@ -270,6 +270,12 @@ def tenants(full: bool) -> Iterator[Job]:
 
 
 @stage
+def groups(full: bool) -> Iterator[Job]:
+    """shared groups as work queues, with workers that come, go and hang, on one node and on three"""
+    yield pytest("groups", Variant(4, "epoll"), load=Load.EXCLUSIVE if full else Load.SUITE, without=full_only(full), workers=2)
+
+
+@stage
 def sinks(full: bool) -> Iterator[Job]:
     """sinks to real PostgreSQL, PgBouncer and InfluxDB, through kills of the database and of the broker"""
     needs = [tools.POSTGRESQL, tools.PGBOUNCER, tools.INFLUXDB, tools.MOSQUITTO_CLIENTS]

@@ -102,15 +102,16 @@ class Paho(paho.Client):
 
 
 class Loop:
-    """Reads and writes for every connected client until a fact holds."""
+    """Reads and writes for every connected client until a fact holds, at which it looks at least every `poll_seconds`."""
 
-    def __init__(self):
+    def __init__(self, poll_seconds=1):
         self._selector = selectors.DefaultSelector()
+        self._poll_seconds = poll_seconds
 
     def until(self, fact, what, seconds=None):
         deadline = Deadline(what, seconds)
         while not fact():
-            for key, events in self._selector.select(min(deadline.left(), 1)):
+            for key, events in self._selector.select(min(deadline.left(), self._poll_seconds)):
                 if events & selectors.EVENT_READ:
                     key.data.loop_read()
                     while key.data.has_more:

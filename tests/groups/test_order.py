@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`sticky`, `hash-client` and `hash-topic`: a job waits for the member of its key."""
+
+import pytest
+
+from groups.crew import AWAY_SECONDS, HANGS, Crew
+
+pytestmark = pytest.mark.full
+
+
+def test_sticky_waits_for_its_member_and_goes_on_in_order_with_the_next(site, closing):
+    crew = closing(Crew(site.nodes, "sticky"))
+    workers = [crew.hire(0.01) for _ in range(3)]
+    crew.publish(300, via=[crew.publisher()])
+    crew.until(lambda: len(crew.done) >= 100, "the work has begun")
+    (chosen,) = [worker for worker in workers if worker.done]
+    chosen.disconnect()
+    crew.await_done()
+    assert crew.done == crew.accepted
+    assert len([worker for worker in workers if worker.done]) == 2
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+def test_hash_client_keeps_each_publishers_order_while_workers_join(site, closing, qos):
+    crew = closing(Crew(site.nodes, "hash-client"))
+    first = crew.hire(0.005, qos=qos)
+    crew.publish(900, qos=qos, via=[crew.publisher(site.nodes[at % len(site.nodes)]) for at in range(30)])
+    for count in (100, 200):
+        crew.until(lambda count=count: len(crew.done) >= count, "the work goes on")
+        crew.hire(0.005, qos=qos)
+    crew.await_done()
+    for publisher in range(30):
+        assert [number for number in crew.done if number % 30 == publisher] == list(range(publisher, 900, 30))
+    assert len(first.done) < 800
+
+
+def keys_of(numbers):
+    return {number % 60 for number in numbers}
+
+
+def test_a_key_that_waits_holds_up_no_other(site, closing):
+    crew = closing(Crew(site.nodes, "hash-topic"))
+    stuck, other = crew.hire(), crew.hire()
+    publishers = [crew.publisher()]
+    crew.publish(60, via=publishers, key=lambda number: number % 60)
+    crew.await_done()
+    stuck.job_seconds, free = HANGS, keys_of(other.done)
+    assert 0 < len(free) < 60
+    numbers = crew.publish(1800, via=publishers, key=lambda number: number % 60)
+    crew.await_done(number for number in numbers if number % 60 in free)
+    assert keys_of(other.done) == free, "a key has moved although the members are the same"
+    stuck.job_seconds = 0
+    crew.await_each_done_once()
+
+
+def test_a_qos_2_job_of_a_gone_member_holds_its_key_only_for_seconds(site, closing):
+    crew = closing(Crew(site.nodes, "hash-topic"))
+    gone = crew.hire(HANGS, qos=2, connect={"receive_maximum": 1})
+    held, *later = crew.publish(20, via=[crew.publisher()], qos=2)
+    crew.until(lambda: gone.inbox, "the member holds a job")
+    heir = crew.hire(qos=2)
+    crew.work_for(1)
+    assert (gone.held, heir.done) == ([held], [])
+    gone.drop()
+    crew.await_done(later, seconds=AWAY_SECONDS + 4)
+    assert heir.done == later
