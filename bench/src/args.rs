@@ -650,6 +650,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "persistent sessions, with a topic each",
             ),
             flag("broadcast", "", "", "all sessions subscribe to one topic"),
+            flag("group", "", "", "the sessions are one shared group"),
             flag(
                 "messages",
                 "N",

@@ -22,6 +22,8 @@ const REFUSED_RANGES_MAX: usize = 1 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     pub(super) sessions: usize,
+    /// The sessions share each message, in any order.
+    pub(super) is_group: bool,
     /// One, or one for each session.
     pub(super) topics: usize,
     pub(super) publishers: usize,
@@ -97,8 +99,12 @@ impl Ledger {
         format!("backlog/{}", stream / self.streams_per_topic)
     }
 
-    pub(super) fn topic_of_session(&self, session: usize) -> String {
-        self.topic_of_stream(self.streams_of(session).start)
+    pub(super) fn filter_of_session(&self, session: usize) -> String {
+        let topic = self.topic_of_stream(self.streams_of(session).start);
+        match self.plan.is_group {
+            true => format!("$share/backlog/{topic}"),
+            false => topic,
+        }
     }
 
     pub(super) fn put_payload(&self, out: &mut Vec<u8>, stream: usize, sequence: u32) {
@@ -128,6 +134,7 @@ impl Ledger {
 
     /// Checks a message that a session has received.
     pub(super) fn receive(&mut self, session: usize, payload: &[u8]) {
+        let session = if self.plan.is_group { 0 } else { session };
         let streams = self.streams_of(session);
         let known = self.identify(payload);
         let Some((stream, sequence)) = known.filter(|(stream, _)| streams.contains(stream)) else {
@@ -139,7 +146,7 @@ impl Ledger {
             self.faults.duplicates += 1;
             return;
         }
-        self.faults.misordered += u64::from(sequence < cursor.next);
+        self.faults.misordered += u64::from(sequence < cursor.next && !self.plan.is_group);
         cursor.next = cursor.next.max(sequence + 1);
         self.arrived += u64::from(!self.is_refused(stream, sequence));
     }
@@ -153,8 +160,11 @@ impl Ledger {
         self.is_gone.iter().filter(|&&is_gone| is_gone).count()
     }
 
-    /// Whether the session has the last acknowledged message of each of its streams, or is gone.
+    /// Whether the session has the last acknowledged message of each of its streams, or is gone. A group needs all messages.
     pub(super) fn is_finished(&self, session: usize) -> bool {
+        if self.plan.is_group {
+            return self.faults().lost == 0;
+        }
         let cursors = &self.cursors[session * self.streams_per_topic..];
         let mut streams = self.streams_of(session).zip(cursors);
         self.is_gone[session] || streams.all(|(stream, cursor)| cursor.next >= self.end(stream))
@@ -167,9 +177,12 @@ impl Ledger {
     /// `lost` counts each acknowledged message that has not arrived so far.
     pub(super) fn faults(&self) -> Faults {
         let published = self.streams() as u64 * u64::from(self.stream_length);
-        let sessions_per_topic = (self.plan.sessions / self.plan.topics) as u64;
+        let copies = match self.plan.is_group {
+            true => 1,
+            false => (self.plan.sessions / self.plan.topics) as u64,
+        };
         Faults {
-            lost: (published - self.faults.refused) * sessions_per_topic - self.arrived,
+            lost: (published - self.faults.refused) * copies - self.arrived,
             ..self.faults
         }
     }
@@ -216,6 +229,7 @@ mod tests {
     /// Two sessions with one stream of four messages each.
     const PLAN: Plan = Plan {
         sessions: 2,
+        is_group: false,
         topics: 2,
         publishers: 1,
         messages: 8,
@@ -272,6 +286,27 @@ mod tests {
         ledger.receive(0, &payload(&Ledger::new(PLAN, 2), 0, 0));
         deliver(&mut ledger, 0, 1, &[0]);
         assert_eq!((ledger.faults().foreign, ledger.arrived()), (3, 0));
+    }
+
+    #[test]
+    fn a_group_awaits_each_message_once_in_any_order() {
+        let plan = Plan {
+            is_group: true,
+            topics: 1,
+            messages: 4,
+            ..PLAN
+        };
+        let mut ledger = Ledger::new(plan, 1);
+        deliver(&mut ledger, 0, 0, &[3, 0]);
+        deliver(&mut ledger, 1, 0, &[1, 3]);
+        assert!(!ledger.is_finished(0));
+        deliver(&mut ledger, 1, 0, &[2]);
+        assert!(ledger.is_finished(0));
+        let faults = Faults {
+            duplicates: 1,
+            ..Faults::default()
+        };
+        assert_eq!(ledger.faults(), faults);
     }
 
     #[test]

@@ -11,6 +11,8 @@
 //! resume HOST:PORT SECONDS     connects all sessions at once, for that long and until each has a message
 //! drain HOST:PORT [COUNT]      receives the remaining messages, of all sessions or of the first COUNT
 //! ```
+//!
+//! `subscribe` and `drain` also take several addresses with commas between them, which the sessions use in turn.
 
 mod ledger;
 mod publishers;
@@ -43,9 +45,11 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         "--payload is from {HEADER_BYTES} to {PAYLOAD_MAX_BYTES} bytes"
     );
     let sessions = positive(args, "sessions")? as usize;
+    let is_group = args.switch("group");
     let plan = Plan {
         sessions,
-        topics: if args.switch("broadcast") {
+        is_group,
+        topics: if is_group || args.switch("broadcast") {
             1
         } else {
             sessions
@@ -63,21 +67,25 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let line = line?;
         let ledger = &mut ledger;
         let figures = match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["subscribe", node] => {
-                subscribers::run(&dial(node)?, ledger, Goal::Subscribe, connections, stall_ns)
-            }
+            ["subscribe", nodes] => subscribers::run(
+                &dials(nodes)?,
+                ledger,
+                Goal::Subscribe,
+                connections,
+                stall_ns,
+            ),
             ["fill", node] => publishers::run(&dial(node)?, ledger, window, stall_ns),
             ["resume", node, seconds] => {
                 let seconds: u32 = seconds.parse().context("resume wants whole seconds")?;
                 let for_ns = u64::from(seconds) * SECOND_NS;
                 resume(&dial(node)?, ledger, for_ns, stall_ns)
             }
-            ["drain", node] => {
-                subscribers::run(&dial(node)?, ledger, Goal::Drain, connections, stall_ns)
+            ["drain", nodes] => {
+                subscribers::run(&dials(nodes)?, ledger, Goal::Drain, connections, stall_ns)
             }
-            ["drain", node, count] => {
+            ["drain", nodes, count] => {
                 let goal = Goal::DrainFirst(count.parse().context("drain wants a count")?);
-                subscribers::run(&dial(node)?, ledger, goal, connections, stall_ns)
+                subscribers::run(&dials(nodes)?, ledger, goal, connections, stall_ns)
             }
             _ => bail!("there is no step {line:?}; see backlog --help"),
         };
@@ -86,14 +94,20 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     Ok(passed)
 }
 
+fn dials(addresses: &str) -> Result<Vec<Dial>> {
+    addresses.split(',').map(dial).collect()
+}
+
 /// Connects all sessions at once, beside an unrelated pair of clients.
 fn resume(node: &Dial, ledger: &mut Ledger, for_ns: u64, stall_ns: u64) -> Result<Figures> {
-    let pair = Bystanders::connect(std::slice::from_ref(node))?;
+    let nodes = std::slice::from_ref(node);
+    let pair = Bystanders::connect(nodes)?;
     let is_over = AtomicBool::new(false);
     let (figures, latencies) = std::thread::scope(|scope| {
         // the pair needs its own thread, or the subscribers' work would count as its latency
         let publishing = scope.spawn(|| pair.publish(&is_over));
-        let figures = subscribers::run(node, ledger, Goal::Resume { for_ns }, usize::MAX, stall_ns);
+        let figures =
+            subscribers::run(nodes, ledger, Goal::Resume { for_ns }, usize::MAX, stall_ns);
         is_over.store(true, Ordering::Relaxed);
         (figures, publishing.join())
     });

@@ -36,14 +36,14 @@ pub(super) enum Goal {
 
 /// Connects at most `connections` sessions at a time, until all have reached the goal.
 pub(super) fn run(
-    node: &Dial,
+    nodes: &[Dial],
     ledger: &mut Ledger,
     goal: Goal,
     connections: usize,
     stall_ns: u64,
 ) -> Result<Figures> {
     let (began_ns, arrived_before) = (clock::now_ns(), ledger.arrived());
-    let mut subscribers = Subscribers::new(node, ledger, goal, connections)?;
+    let mut subscribers = Subscribers::new(nodes, ledger, goal, connections)?;
     let (mut progress, mut progress_ns) = (subscribers.progress(), began_ns);
     let mut figures = Figures::default();
     while !subscribers.is_done(clock::now_ns() - began_ns) {
@@ -101,7 +101,7 @@ struct Client {
 }
 
 struct Subscribers<'a> {
-    node: &'a Dial,
+    nodes: &'a [Dial],
     ledger: &'a mut Ledger,
     goal: Goal,
     poller: Poller,
@@ -121,7 +121,12 @@ struct Subscribers<'a> {
 }
 
 impl<'a> Subscribers<'a> {
-    fn new(node: &'a Dial, ledger: &'a mut Ledger, goal: Goal, connections: usize) -> Result<Self> {
+    fn new(
+        nodes: &'a [Dial],
+        ledger: &'a mut Ledger,
+        goal: Goal,
+        connections: usize,
+    ) -> Result<Self> {
         let sessions = 0..ledger.plan().sessions;
         let is_due = |&session: &usize| match goal {
             Goal::Subscribe => true,
@@ -131,7 +136,7 @@ impl<'a> Subscribers<'a> {
         let due = sessions.clone().filter(is_due).map(|session| (0, session));
         let due: VecDeque<_> = due.collect();
         Ok(Self {
-            node,
+            nodes,
             ledger,
             goal,
             poller: Poller::new()?,
@@ -173,6 +178,10 @@ impl<'a> Subscribers<'a> {
                 Err(error) => self.handle_close(session, error)?,
             }
         }
+        // the other members get nothing more that would make them look
+        if self.ledger.plan().is_group && self.ledger.is_finished(0) {
+            (0..self.clients.len()).for_each(|member| self.mark_ready(member));
+        }
         Ok(())
     }
 
@@ -185,7 +194,7 @@ impl<'a> Subscribers<'a> {
                 return Ok(false);
             };
             self.due.pop_front();
-            let link = Link::begin(self.node, PROTOCOL)?;
+            let link = Link::begin(&self.nodes[session % self.nodes.len()], PROTOCOL)?;
             self.poller.add(&link, session)?;
             self.clients[session].connection = Some((link, Stage::Connecting));
             self.free_connections -= 1;
@@ -233,7 +242,7 @@ impl<'a> Subscribers<'a> {
                     client.connack_ns.get_or_insert_with(clock::now_ns);
                     *stage = Stage::Connected;
                     if goal == Goal::Subscribe {
-                        wire::subscribe(out, PROTOCOL, 1, &[ledger.topic_of_session(session)], 1);
+                        wire::subscribe(out, PROTOCOL, 1, &[ledger.filter_of_session(session)], 1);
                     } else if body[0] & 1 == 0 {
                         ledger.give_up(session);
                     }
