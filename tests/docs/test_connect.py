@@ -16,6 +16,7 @@ from docs.prerequisites import WITH_SETTINGS, check, log_in, start_postgres, sup
 from harness.kafka import Kafka
 from harness.receiver import Receiver
 
+WORKERS = Examples("workers.md")
 BRIDGES = Examples("bridges.md")
 CLOUDS = Examples("cloud-bridges.md")
 SINKS = Examples("sinks.md")
@@ -23,6 +24,19 @@ KAFKA = Examples("kafka.md")
 EVENTS = Examples("events.md")
 SPARKPLUG = Examples("sparkplug.md")
 DEAD_LETTERS = Examples("dead-letters.md")
+
+
+@WORKERS.runs()
+def test_workers_share_a_backlog(checkout):
+    checkout.serve()
+    for block in WORKERS["First example"]:
+        checkout.run(block)
+    settings, broker, clients = WORKERS["Declare a group"]
+    checkout.write(settings, "corqtt.yml")
+    checkout.serve(broker)
+    checkout.run(clients)
+    for block in (*WORKERS["How much a worker holds"], *WORKERS["Keep the order"]):
+        check(checkout, block)
 
 
 def start_remote(checkout):
