@@ -82,6 +82,7 @@ pub(crate) mod observe {
     pub(crate) mod census;
     pub(crate) mod clients;
     pub(crate) mod events;
+    pub(crate) mod groups;
     pub(crate) mod inspect;
     pub(crate) mod probing;
     pub(crate) mod queues;
