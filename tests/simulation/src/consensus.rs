@@ -237,6 +237,12 @@ impl Log {
         self.set_sync_ms(0);
     }
 
+    /// Whether the log stalls, or commits slowly.
+    pub(super) fn is_held_up(&self) -> bool {
+        let shared = lock(&self.0);
+        shared.sync_ms > 0 || shared.stalled_until_ms.max(shared.synced_ms) > shared.now_ms
+    }
+
     /// Sets the time that the leader needs for each later entry. Entries that already wait keep their times.
     pub(super) fn set_sync_ms(&self, sync_ms: u64) {
         lock(&self.0).sync_ms = sync_ms;

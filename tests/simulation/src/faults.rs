@@ -13,6 +13,10 @@ const OVERLOAD_ONE_IN: u64 = 4;
 const SLOW_COMMIT_MS: (u64, u64) = (5, 100);
 /// The ranges of a killed node's downtime: short or long.
 pub(super) const GONE_MS: [(u64, u64); 2] = [(20, 500), (500, 5_000)];
+/// The range of an outage's length. The node is declared dead after six seconds, and adopted soon after.
+pub(super) const OUTAGE_MS: (u64, u64) = (6_500, 10_000);
+/// An outage begins within this time.
+const OUTAGE_BEGINS_MS: u64 = 3_000;
 /// The pause before a start that has failed, or a loss that the copies would not survive, is tried again.
 const AGAIN_MS: u64 = 250;
 
@@ -140,6 +144,39 @@ impl Faults {
         // a last loss of frames, which no later traffic would reveal to the nodes
         self.planned.push((end_ms, Fault::Unlink));
         self.planned.sort_by_key(|(at_ms, _)| *at_ms);
+    }
+
+    /// Kills, pauses or cuts off a node for a long time. If the others `can_adopt` its store, the node may never return.
+    pub(super) fn plan_outage(&mut self, world: &mut World, can_adopt: bool) {
+        let planned = &mut self.planned;
+        let (node, for_ms) = (world.any_node(), world.between(OUTAGE_MS));
+        let at_ms = world.now_ms + world.between((1, OUTAGE_BEGINS_MS));
+        match world.dice.roll() % 4 {
+            0 => planned.push((at_ms, Fault::Stop(node, for_ms))),
+            1 => {
+                for other in world.others(node) {
+                    planned.push((at_ms, Fault::Cut(node, other)));
+                    planned.push((at_ms + for_ms, Fault::Mend(node, other)));
+                }
+            }
+            // three nodes would not have complete copies again
+            2 if world.nodes[node].drive.is_some() && world.nodes.len() == NODES => {
+                planned.push((at_ms, Fault::Replace(node, for_ms)))
+            }
+            2 if can_adopt => planned.push((at_ms, Fault::Lose(node))),
+            _ => planned.extend([
+                (at_ms, Fault::Kill(node)),
+                (at_ms + for_ms, Fault::Start(node)),
+            ]),
+        }
+    }
+
+    /// Kills a node, and starts it again a short or a long while later.
+    pub(super) fn plan_kill(&mut self, world: &mut World, node: usize, at_ms: u64) {
+        let gone_ms = world.pick(&GONE_MS);
+        let back_ms = at_ms + world.between(gone_ms);
+        self.planned.push((at_ms, Fault::Kill(node)));
+        self.planned.push((back_ms, Fault::Start(node)));
     }
 
     /// Advances the world by one step, and injects the faults that are due.

@@ -15,7 +15,7 @@
 //!
 //! With `--keeping`, stores outlive their nodes and clients have persistent sessions: see `durability/`. With `--copies`, those
 //! stores are replicated by the shipped code, on the disks of `disk.rs`. With `--room`, queues and tenants have small limits: see
-//! `room/`.
+//! `room/`. With `--workers`, shared groups are work queues: see `workers/`.
 #![cfg(feature = "doubles")]
 
 mod absence;
@@ -50,6 +50,7 @@ mod surroundings;
 mod tenants;
 mod threads;
 mod trouble;
+mod workers;
 mod world;
 
 use std::cell::Cell;
@@ -118,6 +119,9 @@ struct Options {
     /// queues have small limits and tenants small quotas, while sessions move and nodes fail; alone, or with --copies
     #[argh(switch)]
     room: bool,
+    /// shared groups are work queues, whose members come, go, hang and crash while nodes fail; alone, or with --copies
+    #[argh(switch)]
+    workers: bool,
     /// the clients are in a tenant, and clients of another use the same ids and topics; alone, or with --keeping or --copies
     #[argh(switch)]
     tenants: bool,
@@ -200,6 +204,7 @@ impl Options {
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
         words.extend(self.copies.then(|| "--copies".to_owned()));
         words.extend(self.room.then(|| "--room".to_owned()));
+        words.extend(self.workers.then(|| "--workers".to_owned()));
         words.extend(self.tenants.then(|| "--tenants".to_owned()));
         words.extend(self.broken_link.then(|| "--broken-link".to_owned()));
         if let Some(nodes) = self.nodes {
@@ -249,7 +254,7 @@ fn one(seed: u64, mut size: Size, options: &Options) -> ExitCode {
     if options.copies && options.nodes.is_none() {
         size.nodes = copies::draw_nodes(seed);
     }
-    size.has_tenants |= options.room && room::has_tenants(seed);
+    size.has_tenants |= (options.room || options.workers) && room::has_tenants(seed);
     // Tokio would catch the panic of a task, where the broker's own hook ends the process
     let report_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -279,6 +284,7 @@ fn one(seed: u64, mut size: Size, options: &Options) -> ExitCode {
         false if options.starts => starts::run(world),
         false if options.held_wills => held_wills::run(world),
         false if options.room => room::run(world, options.copies),
+        false if options.workers => workers::run(world, options),
         false if options.keeping || options.copies => Durability::new(world, options).run(),
         false => Trouble::new(world).run(),
     });
@@ -349,7 +355,7 @@ fn all(options: &Options) -> ExitCode {
     // placement has no faults, and checks the delivery of each message itself
     if !options.placement {
         gap = covered.gap(options.expects_faults()).map(str::to_owned);
-        if options.copies && !options.room {
+        if options.copies && !options.room && !options.workers {
             let reached = lock(&reached);
             print!("{}, ", reached.report());
             let thin = covered

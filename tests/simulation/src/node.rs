@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A simulated node: what outlives its processes, and the clock that they run on.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -13,9 +14,10 @@ use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated::{self, Clocks};
 use corqtt_port::simulation;
 use corqtt_settings::{
-    ExtendedSettings, ListenerSettings, ListenerSocket, QueueFull, StorageWay, StoredQueueLimits,
+    ExtendedSettings, GroupStrategy, ListenerSettings, ListenerSocket, QueueFull, StorageWay,
+    StoredQueueLimits,
 };
-use corqtt_shards::Census;
+use corqtt_shards::{Census, GroupSettings};
 use corqtt_store::simulated::{Disk, Disks};
 
 use super::consensus::Reach;
@@ -142,6 +144,15 @@ impl Node {
         if limits.messages.is_some() {
             self.shared.settings.limits.queue_messages = limits.messages;
         }
+    }
+
+    /// Sets the strategies and the other settings of shared groups, from the next start on.
+    pub(super) fn set_groups(
+        &mut self,
+        strategies: BTreeMap<String, GroupStrategy>,
+        groups: GroupSettings,
+    ) {
+        (self.shared.settings.shared.groups, self.shared.groups) = (strategies, groups);
     }
 
     /// What the node's shards hold and have dropped; `None` without a process.
@@ -349,11 +360,13 @@ impl Node {
 
     /// Whether the node runs and lacks a link to some peer.
     pub(super) fn lacks_link(&self) -> bool {
-        let linked = self
-            .process
-            .as_ref()
-            .map(|process| process.copies.linked_streams());
-        linked.is_some_and(|linked| linked.len() < self.shared.peers)
+        self.has_process() && self.links() < self.shared.peers
+    }
+
+    /// The number of peers that the node has a link to.
+    pub(super) fn links(&self) -> usize {
+        let process = self.process.as_ref();
+        process.map_or(0, |process| process.copies.linked_streams().len())
     }
 
     /// The digests of the node's retained messages.

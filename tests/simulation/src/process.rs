@@ -172,7 +172,8 @@ impl Process {
         let with_tenant = |node_state: NodeState, (listener, name)| {
             node_state.with_listener_tenant(listener, name)
         };
-        let node_state = Arc::new(tenants.fold(NodeState::new(&config), with_tenant));
+        let node_state = NodeState::new(&config).with_groups(start.shared.groups.clone());
+        let node_state = Arc::new(tenants.fold(node_state, with_tenant));
         let clients = Arc::default();
         let (mut shards, mut to_probes) = (Vec::new(), Vec::new());
         for (number, inbox) in (0..).zip(receivers) {

@@ -9,6 +9,7 @@ use corqtt_cluster::{Identity, NodeId, Proposer};
 use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated;
 use corqtt_settings::Settings;
+use corqtt_shards::GroupSettings;
 use corqtt_shards::tenants::{Quota, Record, TenantRecord};
 
 use super::broken_links::{BrokenLinks, RELAYED_WITHIN_MS};
@@ -184,6 +185,7 @@ impl World {
             identity: Identity::simulated([7; 32])?,
             settings: settings(&mut roll(), size)?,
             stored_queues: None,
+            groups: GroupSettings::default(),
             peers: size.nodes - 1,
             has_tenants: size.has_tenants,
             clocks_agree: roll().roll().is_multiple_of(2),

@@ -20,7 +20,7 @@ use corqtt_store::simulated::{Disk, Disks};
 
 use super::Options;
 use super::coverage::Coverage;
-use super::faults::{Fault, Faults, GONE_MS};
+use super::faults::{Fault, Faults, OUTAGE_MS};
 use super::history::trace;
 use super::node::Node;
 use super::paths::{self, Paths};
@@ -59,9 +59,6 @@ const SLEEP_MS: (u64, u64) = (100, 3_000);
 const RETRY_MS: (u64, u64) = (50, 400);
 /// A kill that targets a hand-over comes within one of these times after the CONNECT.
 const HOP_KILL_WITHIN_MS: [u64; 3] = [30, 120, 400];
-
-/// The range of an outage's length. The node is declared dead after six seconds, and adopted soon after.
-const OUTAGE_MS: (u64, u64) = (6_500, 10_000);
 
 /// The range of a cut that makes hand-overs bypass a node, but mostly ends before the node is declared dead.
 const BYPASS_MS: (u64, u64) = (2_000, 3_500);
@@ -357,7 +354,7 @@ impl Durability {
         if self.world.chance(4) {
             let at_ms = self.world.between(during);
             for node in 0..self.world.nodes.len() {
-                self.plan_kill(node, at_ms);
+                self.faults.plan_kill(&mut self.world, node, at_ms);
             }
         }
         for _ in 0..self.world.dice.roll() % 3 {
@@ -368,7 +365,7 @@ impl Durability {
             _ => self.kind.faults,
         });
         if self.kind.outage {
-            self.plan_outage();
+            self.faults.plan_outage(&mut self.world, self.kind.shared);
         }
         if self.kind.bypass {
             self.plan_bypass();
@@ -404,38 +401,6 @@ impl Durability {
         if restarts {
             planned.extend([(back_ms, Fault::Kill(node)), (back_ms, Fault::Start(node))]);
         }
-    }
-
-    /// Kills, pauses or cuts off a node for a long time. If stores can be adopted, the node may never return.
-    fn plan_outage(&mut self) {
-        let (world, planned) = (&mut self.world, &mut self.faults.planned);
-        let (node, for_ms) = (world.any_node(), world.between(OUTAGE_MS));
-        let at_ms = world.now_ms + world.between((1, TROUBLE_MS.0));
-        match world.dice.roll() % 4 {
-            0 => planned.push((at_ms, Fault::Stop(node, for_ms))),
-            1 => {
-                for other in world.others(node) {
-                    planned.push((at_ms, Fault::Cut(node, other)));
-                    planned.push((at_ms + for_ms, Fault::Mend(node, other)));
-                }
-            }
-            // three nodes would not have complete copies again
-            2 if self.kind.copies && world.nodes.len() == 3 => {
-                planned.push((at_ms, Fault::Replace(node, for_ms)))
-            }
-            2 if self.kind.shared => planned.push((at_ms, Fault::Lose(node))),
-            _ => planned.extend([
-                (at_ms, Fault::Kill(node)),
-                (at_ms + for_ms, Fault::Start(node)),
-            ]),
-        }
-    }
-
-    fn plan_kill(&mut self, node: usize, at_ms: u64) {
-        let gone_ms = self.world.pick(&GONE_MS);
-        let back_ms = at_ms + self.world.between(gone_ms);
-        self.faults.planned.push((at_ms, Fault::Kill(node)));
-        self.faults.planned.push((back_ms, Fault::Start(node)));
     }
 
     /// Advances the world by one step. Each client runs `act`, then reads its packets.
@@ -592,7 +557,7 @@ impl Durability {
             let node = self.world.pick(&[from, to]);
             let within_ms = self.world.pick(&HOP_KILL_WITHIN_MS);
             let at_ms = now_ms + self.world.between((1, within_ms));
-            self.plan_kill(node, at_ms);
+            self.faults.plan_kill(&mut self.world, node, at_ms);
         }
     }
 }
