@@ -123,8 +123,8 @@ OVERTAKING = {
 HELD_WILLS = {
     "held-will-never-yields": (
         "cluster/src/member/hold_ups.rs",
-        "proposer.protocol_level() >= ProtocolLevel::DATED_WILLS",
-        "proposer.protocol_level() > ProtocolLevel::DATED_WILLS.max(ProtocolLevel::SUPPORTED)",
+        "level >= Some(ProtocolLevel::DATED_WILLS)",
+        "level > Some(ProtocolLevel::DATED_WILLS.max(ProtocolLevel::SUPPORTED))",
     ),
 }
 # these need small limits and quotas: corqtt-simulation --room
@@ -146,8 +146,28 @@ ROOM = {
         "self.last > self.first && tenant.is_used_up(quota) || self.last > 0",
     ),
 }
-MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING, "--held-wills": HELD_WILLS, "--room": ROOM}
-MUTANTS |= KEEPING | ABSENCE | OVERTAKING | HELD_WILLS | ROOM
+# these need members that leave their groups with jobs: corqtt-simulation --workers
+WORKERS = {
+    "absent-member-keeps-jobs": (
+        "shards/src/flows/groups/returns.rs",
+        "const AWAY_MS: u64 = 3000;",
+        "const AWAY_MS: u64 = 3_000_000;",
+    ),
+    "key-moves-while-held": (
+        "shards/src/flows/groups/ordered.rs",
+        "|| !self.is_held(group, plan, bucket, None, |other| other != remote));",
+        "|| !self.is_held(group, plan, bucket, None, |_| false));",
+    ),
+}
+MODES = {
+    "--keeping": KEEPING,
+    "--absence": ABSENCE,
+    "--overtaking": OVERTAKING,
+    "--held-wills": HELD_WILLS,
+    "--room": ROOM,
+    "--workers": WORKERS,
+}
+MUTANTS |= KEEPING | ABSENCE | OVERTAKING | HELD_WILLS | ROOM | WORKERS
 
 
 def main():

@@ -303,6 +303,7 @@ def simulation(full: bool) -> Iterator[Job]:
     yield replay(446, "--keeping")
     yield from (replay(seed, "--copies") for seed in FOUND_WITH_COPIES)
     yield simulate("simulation-room", 300 if full else 6, "--room")
+    yield simulate("simulation-workers", 300 if full else 4, "--workers")
     yield simulate("simulation-absence", 200 if full else 8, "--absence")
     yield simulate("simulation-overtaking", 200 if full else 12, "--overtaking")
     yield simulate("simulation-held-wills", 200 if full else 12, "--held-wills")

@@ -15,6 +15,8 @@ use super::{invariants, overload};
 const SETTLE_MS: u64 = 5_000;
 /// The cluster counts as settled once no check has found a difference for this long.
 const STABLE_MS: u64 = 200;
+/// The segments of a group's backlog have rows, and outlast the group's last member by this long.
+const MEMBERLESS_MS: u64 = 5_000;
 /// The range of the length of the fault phase.
 const TROUBLE_MS: (u64, u64) = (4_000, 10_000);
 /// The first `CLEAN_CLIENTS` of the `CLIENTS` clients have clean sessions, the others persistent ones.
@@ -197,7 +199,8 @@ impl Trouble {
         for open in self.world.open.values_mut() {
             open.wire.disconnect();
         }
-        let are_gone = self.world.turn_until(SETTLE_MS, |world| world.rows() == 0);
+        let limit_ms = SETTLE_MS + MEMBERLESS_MS;
+        let are_gone = self.world.turn_until(limit_ms, |world| world.rows() == 0);
         (!are_gone).then(|| format!("rows: {} are left at the end", self.world.rows()))
     }
 
