@@ -79,7 +79,7 @@ MUTANTS = {
     ),
     "MQTT5-3.1.2-25": (
         SESSION + "deliver/inflight.rs",
-        "        } else {\n            self.inflight_bytes -= message.size();\n            self.outbound.remove(id);\n            self.note_dequeued(seq);\n        }\n        Some(false)",
+        "        } else {\n            self.inflight_bytes -= message.size();\n            self.outbound.remove(id);\n            self.remove_from_window(extra.group.as_ref());\n            self.note_dequeued(seq);\n        }\n        Some(false)",
         "        }\n        Some(false)",
         f"{SESSION}tests/resume.rs::a_message_too_large_for_the_new_connection_is_as_if_completed",
     ),
@@ -104,8 +104,8 @@ MUTANTS = {
     ),
     "MQTT5-3.3.4-5": (
         "shards/src/flows/route/deliver.rs",
-        "a copy of its own, with its own identifier\n            ids: id.as_slice(),",
-        "a copy of its own, with its own identifier\n            ids: &id.as_slice()[1..],",
+        "a copy of its own, with its own identifier\n        ids,",
+        "a copy of its own, with its own identifier\n        ids: &ids[..0],",
         "tests/behaviour/test_shared.py::test_copies_of_several_subscriptions_have_an_identifier_each",
     ),
     "MQTT5-3.4.2-1": (

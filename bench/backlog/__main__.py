@@ -5,12 +5,15 @@ import argparse
 import os
 import signal
 import sys
+from pathlib import Path
 
 from harness.broker import TARGET, binary
 
-from .scenarios import SCENARIOS
+from . import groups, scenarios
 from .table import Table
 from .testbed import MEMORY_MAX_MIB, Testbed, default_store, limits
+
+SCENARIOS = scenarios.SCENARIOS | groups.SCENARIOS
 
 
 def names(text: str) -> list[str]:
@@ -34,6 +37,7 @@ def parse() -> argparse.Namespace:
     )
     flag = parser.add_argument
     flag("--broker", metavar="BINARY", help="the broker (CORQTT_BIN, or a release build)")
+    flag("--previous", type=Path, metavar="PATH", help="the absolute path of a release for group-windows to compare with (none)")
     flag("--storage-way", choices=("fjall", "redb", "redis"), help="the store (the broker's default)")
     flag("--gigabytes", type=positive, default=25, help="the size of fleet, and the most for fill and outbox (25)")
     flag("--only", type=names, default=list(SCENARIOS), metavar="NAME,...", help=f"some of {', '.join(SCENARIOS)}")

@@ -29,11 +29,12 @@ class Generator:
         pipe = subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
-    def step(self, name: str, broker: Broker, *words: object) -> Figures:
+    def step(self, name: str, brokers: Broker | list[Broker], *words: object) -> Figures:
         """Returns when the step is over. The generator ends a step that stalls."""
+        addresses = ",".join(f"{each.host}:{each.port}" for each in (brokers if isinstance(brokers, list) else [brokers]))
         # if the generator has ended, its stderr says why
         with contextlib.suppress(BrokenPipeError):
-            print(name, f"{broker.host}:{broker.port}", *words, file=self._process.stdin, flush=True)
+            print(name, addresses, *words, file=self._process.stdin, flush=True)
         if line := self._process.stdout.readline():
             return json.loads(line)
         raise RuntimeError(self._process.stderr.read().strip() or f"the generator ended with {self._process.wait()}")

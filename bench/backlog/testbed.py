@@ -81,10 +81,11 @@ class Testbed(contextlib.ExitStack):
         self.callback(generator.close)
         return generator
 
-    def broker(self) -> SpawnedBroker:
-        """Starts a single node on the scenario's store, and returns once it is ready and a client has had CONNACK."""
-        store = store_flags(self.asked.storage_way, self.directory / "store", self._redis)
-        broker = SpawnedBroker(conf=yaml.safe_dump({"mqtt": self._mqtt}), arguments=store, level="info", **self._process_settings)
+    def broker(self, store_name: str = "store", program: Path | None = None) -> SpawnedBroker:
+        """Starts a single node on a store of the scenario, and returns once it is ready and a client has had CONNACK."""
+        store = store_flags(self.asked.storage_way, self.directory / store_name, self._redis)
+        conf = yaml.safe_dump({"mqtt": self._mqtt})
+        broker = SpawnedBroker(conf=conf, arguments=store, level="info", program=program, **self._process_settings)
 
         def end(error_type: type[BaseException] | None, *_: object) -> None:
             # a broker that the scenario has killed has no part in the error
@@ -99,9 +100,9 @@ class Testbed(contextlib.ExitStack):
         opened(broker, V5)[0].close()
         return broker
 
-    def cluster(self) -> Cluster:
-        """Starts three nodes without copies, so that an outbox waits for its node and not for an adopter."""
-        settings = {"mqtt": self._mqtt, "cluster": {"outbox-bytes": AMPLE_BYTES, "replicas": 1}, **self._process_settings}
+    def cluster(self, replicas: int = 1) -> Cluster:
+        """Starts three nodes. Without copies, an outbox waits for its node and not for an adopter."""
+        settings = {"mqtt": self._mqtt, "cluster": {"outbox-bytes": AMPLE_BYTES, "replicas": replicas}, **self._process_settings}
         cluster = self.enter_context(running(self.directory, store=self.asked.storage_way, redis=self._redis, **settings))
         cluster.await_ready()
         return cluster

@@ -12,6 +12,12 @@ def shared(mqtt, group="g", *levels):
     return f"$share/{group}/{mqtt.topic(*levels)}"
 
 
+def shares(members, count, publisher):
+    """What each member gets of so many messages. A fence alone would overtake those that wait for room."""
+    publisher.loop.until(lambda: sum(len(member.inbox) for member in members) >= count, f"{count} messages for the group")
+    return [member.fence(publisher) for member in members]
+
+
 @pytest.mark.parametrize("qos", (0, 1, 2))
 def test_messages_are_spread_over_the_group(mqtt, qos):
     """Every message once, every member some."""
@@ -21,10 +27,11 @@ def test_messages_are_spread_over_the_group(mqtt, qos):
         assert member.subscribe(shared(mqtt), qos=qos) == [qos]
     for number in range(count):
         publisher.send(mqtt.topic(), str(number).encode(), qos)
-    got = [[int(each.payload) for each in member.fence(publisher)] for member in members]
+    got = [[int(each.payload) for each in share] for share in shares(members, count, publisher)]
     assert sorted(number for each in got for number in each) == list(range(count))
     assert all(got), "a member got nothing"
-    assert all(each == sorted(each) for each in got), "[MQTT-4.6.0-5] [MQTT-4.6.0-6] [MQTT5-4.6.0-5]"
+    # the parts of a backlog have no order among them
+    assert qos or all(each == sorted(each) for each in got), "[MQTT-4.6.0-5] [MQTT-4.6.0-6] [MQTT5-4.6.0-5]"
 
 
 STRATEGIES = ("round-robin", "random", "sticky", "hash-client", "hash-topic", "local-first")
@@ -32,9 +39,10 @@ STRATEGIES = ("round-robin", "random", "sticky", "hash-client", "hash-topic", "l
 
 @pytest.fixture
 def strategic(spawn):
-    """Groups that are named as their strategies; the others are sticky."""
+    """Groups that are named as their strategies; the others are sticky. The members of `round-robin` always have room."""
     groups = "".join(f"      {name}: {name}\n" for name in STRATEGIES)
-    world = World(spawn(shards=4, conf=f"mqtt:\n  shared:\n    strategy: sticky\n    groups:\n{groups}"), V5)
+    conf = f"mqtt:\n  shared:\n    strategy: sticky\n    windows: {{round-robin: 1000}}\n    groups:\n{groups}"
+    world = World(spawn(shards=4, conf=conf), V5)
     yield world
     world.close()
 
@@ -49,7 +57,7 @@ def test_strategy_of_the_broker_and_of_a_group(strategic, group):
     sent = [(f"{index} {topic}", topic, publisher) for topic in topics for index, publisher in enumerate(publishers)]
     for text, topic, publisher in sent:
         publisher.publish(topic, text.encode(), 1)
-    got = [[each.payload.decode() for each in member.fence(publishers[0])] for member in members]
+    got = [[each.payload.decode() for each in share] for share in shares(members, len(sent), publishers[0])]
     assert sorted(text for texts in got for text in texts) == sorted(text for text, _, _ in sent)
     if group in ("sticky", "another"):
         assert sorted(map(len, got)) == [0, 0, len(sent)]
@@ -85,7 +93,7 @@ def test_versions_share_a_group(mqtt):
     publisher = mqtt.connect()
     for number in range(60):
         publisher.send(mqtt.topic(), str(number).encode(), 1)
-    got = [[int(each.payload) for each in member.fence(publisher)] for member in members]
+    got = [[int(each.payload) for each in share] for share in shares(members, 60, publisher)]
     assert sorted(number for each in got for number in each) == list(range(60))
     assert all(got)
 
@@ -96,7 +104,7 @@ def test_wildcards_in_a_shared_filter(mqtt):
         member.subscribe(shared(mqtt, "g", "+", "#"), qos=1)
     for number in range(10):
         publisher.publish(mqtt.topic("a", str(number)), b"x", 1)
-    assert sum(len(member.fence(publisher)) for member in members) == 10
+    assert sum(map(len, shares(members, 10, publisher))) == 10
 
 
 def test_qos_of_the_members_own_subscription_holds(mqtt):
@@ -122,7 +130,7 @@ def test_member_who_unsubscribes_gets_no_more(mqtt):
     for number in range(10):
         publisher.publish(mqtt.topic(), str(number).encode(), 1)
     assert leaving.fence(publisher) == []
-    assert len(staying.fence(publisher)) == 10
+    assert len(*shares([staying], 10, publisher)) == 10
 
 
 def test_member_who_disconnects_gets_no_more(mqtt):
@@ -133,7 +141,7 @@ def test_member_who_disconnects_gets_no_more(mqtt):
     mqtt.connect(leaving.id)
     for number in range(10):
         publisher.publish(mqtt.topic(), str(number).encode(), 1)
-    assert len(staying.fence(publisher)) == 10
+    assert len(*shares([staying], 10, publisher)) == 10
 
 
 def test_unacked_messages_go_to_another_member(broker, wire, mqtt, version):
@@ -240,7 +248,7 @@ def test_unacked_qos1_goes_on_when_its_members_session_ends(wire, mqtt, version,
         assert [other.fence(publisher) for other in others] == [[], [], []]
     # whoever connects with the id comes after the session's end, and to the shard that passes the message on
     successor = mqtt.connect(client_id)
-    got = [each for other in others for each in other.fence(successor)]
+    got = [each for share in shares(others, 1, successor) for each in share]
     assert [(each.payload, each.qos, each.dup) for each in got] == [(b"x", 1, False)]
     assert successor.fence(publisher) == []
 
@@ -285,7 +293,10 @@ def test_unacked_qos1_comes_again_to_its_member(wire, mqtt, version):
 
 
 class Crowd:
-    """Forty members of one group, so that each of a few shards has some, and publishers of 200 messages each."""
+    """Forty members of one group, so that each of a few shards has some, and publishers of 200 messages each.
+
+    Those have QoS 0, since a member without room would lose its turn at QoS 1.
+    """
 
     def __init__(self, mqtt, publishers):
         self.topic, self.marker = mqtt.topic("in-turn"), mqtt.topic("marker")
@@ -318,7 +329,7 @@ def test_a_thousand_messages_in_turn(mqtt):
     for index, publisher in enumerate(crowd.publishers):
         numbers = range(index * 200, (index + 1) * 200)
         for number in numbers:
-            publisher.send(crowd.topic, str(number).encode(), 1)
+            publisher.send(crowd.topic, str(number).encode())
         # one publisher after the other: the turn is a shard's, and publishers that share it would mix
         got = crowd.until_marker(publisher)
         assert sorted(number for each in got for number in each) == list(numbers)
@@ -330,7 +341,7 @@ def test_publishers_at_once_load_the_members_equally(mqtt):
     """Whatever order their thousand messages come in: each message once, and each member as many."""
     crowd = Crowd(mqtt, publishers=5)
     for number in range(1000):
-        crowd.publishers[number % 5].send(crowd.topic, str(number).encode(), 1)
+        crowd.publishers[number % 5].send(crowd.topic, str(number).encode())
     got = crowd.until_marker(*crowd.publishers)
     assert sorted(number for each in got for number in each) == list(range(1000))
     assert {len(each) for each in got} == {25}
@@ -344,7 +355,7 @@ def test_sleeping_members_get_nothing_while_others_are_awake(mqtt):
     sleeper.disconnect()
     for number in range(10):
         publisher.publish(mqtt.topic(), str(number).encode(), 1)
-    assert len(awake.fence(publisher)) == 10
+    assert len(*shares([awake], 10, publisher)) == 10
     assert mqtt.connect(sleeper.id, clean=False).fence(publisher) == []
 
 
@@ -357,7 +368,7 @@ def test_group_that_sleeps_as_a_whole_keeps_its_messages(mqtt):
     for number in range(10):
         publisher.publish(mqtt.topic(), str(number).encode(), 1)
     woken = [mqtt.connect(member.id, clean=False) for member in sleepers]
-    got = [int(each.payload) for member in woken for each in member.fence(publisher)]
+    got = [int(each.payload) for share in shares(woken, 10, publisher) for each in share]
     assert sorted(got) == list(range(10))
 
 

@@ -7,6 +7,7 @@ Each round has a new store. tests/cluster/test_paging.py has the step `stage`, w
 import contextlib
 import http.client
 import itertools
+import lzma
 import random
 import signal
 import tempfile
@@ -19,11 +20,14 @@ from crash.backlog import SMALL_PAGES, Consumer, Producer, await_fact, checked_r
 from crash.crash import LONG_STEPS, Result
 from crash.power import Power
 from harness import V5
+from harness.backup import corqtt
 from harness.broker import ExitedAtStart, SpawnedBroker
 from harness.redis import Redis, store_flags
 from harness.wire import Wire, connect, persistent
 
 MESSAGES = 300
+# A dump from before groups had backlogs. The queue of an ended member is being passed on to the offline member "other".
+ENDED_MEMBER = Path(__file__).with_name("ended-member.xz")
 
 
 class Round:
@@ -45,14 +49,17 @@ class Round:
         self._finish(result, other)
 
     def lend(self, result: Result) -> None:
-        """The long queue of a group member whose session ends goes to another member."""
-        broker = self._start()
-        ended = Consumer().begin(broker, "$share/group/t").leave()
-        Producer(broker).fill("t", range(MESSAGES), qos=2)
-        other = Consumer().begin(broker, "$share/group/t").leave()
+        """The long queue of a group member whose session has ended joins the group's backlog."""
+        corqtt("store", "load", "-", *self._flags, stdin=lzma.decompress(ENDED_MEMBER.read_bytes()))
         # the queue has more pages than `LONG_STEPS` asks for, so the broker always aborts
-        self._end_session(ended, result, lambda: False)
-        self._finish(result, other)
+        try:
+            status = self._start(aborts=True).wait()
+        except ExitedAtStart as exited:
+            status = exited.status
+        assert status == -signal.SIGABRT
+        self._note_abort(result)
+        self._start()
+        self._finish(result, Consumer("other"))
 
     def migrate(self, result: Result) -> None:
         """The store is one that a release has written in format 3."""

@@ -8,6 +8,8 @@ import yaml
 
 from groups.crew import AWAY_SECONDS, HANGS, Crew
 from groups.site import dropped
+from harness import V5
+from harness.wire import opened
 
 pytestmark = pytest.mark.full
 
@@ -47,13 +49,12 @@ def test_a_member_holds_no_more_than_its_receive_maximum(crew, receive_maximum):
 def test_the_window_of_a_member_that_acknowledges_in_batches_grows_severalfold(crew):
     batcher = crew.hire(HANGS)
     crew.publish(2000)
-    batches = []
-    while len(batches) < 4:
-        crew.work_for(1.5)
-        batches.append(len(batcher.inbox))
+    for batch in (FIRST_WINDOW, 20, 100):
+        await_holding(crew, batcher, batch)
+        crew.work_for(2.5)
         while batcher.inbox:
             batcher.finish()
-    assert batches[-1] >= 1000, batches
+    await_holding(crew, batcher, 1000)
 
 
 def test_a_key_sets_the_window_of_a_group(own_site, closing):
@@ -91,9 +92,10 @@ def test_a_qos_0_member_takes_from_a_backlog_only_if_there_is_no_other_kind(crew
 
 def test_a_qos_0_member_takes_from_a_backlog_only_as_fast_as_it_reads(crew):
     """20 MB are more than the broker buffers for a reader, so it would otherwise drop some."""
-    crew.scale_to_zero(1)
+    (gone,) = crew.scale_to_zero(1)
     crew.publish(1000, padding=20_000)
     crew.hire(qos=0, clean=True)
+    opened(gone.broker, V5, gone.id)[0].close()
     # nothing reads the worker's socket meanwhile
     time.sleep(2)
     crew.await_each_done_once()

@@ -247,9 +247,15 @@ def test_shared_group_gets_each_message_once(clients):
     members = [clients.sub("-t", f"$share/g/{topic}", "-t", fence, "-q", "1") for _ in range(2)]
     numbers = [b"%d" % number for number in range(100)]
     clients.pub("-t", topic, "-q", "1", "-l", data=b"\n".join(numbers) + b"\n")
-    # sent when all of them are acknowledged, so it comes behind them
+    # the fence would overtake the messages that wait for room
+    shares, deadline = [[] for _ in members], Deadline("the group gets all messages")
+    while sum(map(len, shares)) < len(numbers):
+        ready = select.select([member.stdout for member in members], [], [], deadline.left())[0]
+        for member, share in zip(members, shares, strict=True):
+            if member.stdout in ready and not (line := member.stdout.readline()).startswith(CHATTER):
+                share.append(line.rstrip(b"\n"))
     clients.pub("-t", fence, "-q", "1", "-m", "end")
-    shares = [messages_until(member, b"end") for member in members]
+    assert [messages_until(member, b"end") for member in members] == [[], []]
     assert all(shares)
     assert sorted(sum(shares, []), key=int) == numbers
 

@@ -5,7 +5,7 @@ import assert from 'node:assert/strict';
 import { createHash, randomBytes } from 'node:crypto';
 import { after, before, describe, test } from 'node:test';
 
-import { connect, LARGE_DEADLINE, startBroker, unique, VERSIONS } from './harness.js';
+import { connect, LARGE_DEADLINE, startBroker, unique, VERSIONS, within } from './harness.js';
 
 let broker;
 // takes packets up to 16 MiB
@@ -150,7 +150,6 @@ for (const version of VERSIONS) {
 
     test('a shared group gets each message once', async () => {
       const topic = unique('t/');
-      // the fence comes on the same path behind the messages
       const fence = unique('fence/');
       const members = [await join(version), await join(version), await join(version)];
       for (const member of members) {
@@ -159,7 +158,13 @@ for (const version of VERSIONS) {
       }
       const publisher = await join(version);
       const numbers = upTo(60);
+      // the fence would overtake the messages that wait for room
+      let missing = numbers.length;
+      const complete = new Promise((resolve) => {
+        for (const { client } of members) client.on('message', () => --missing || resolve());
+      });
       for (const number of numbers) await publisher.publish(topic, number, { qos: 1 });
+      await within(complete, 'all messages for the group');
       await publisher.publish(fence, 'end', { qos: 1 });
       const got = [];
       for (const member of members) {

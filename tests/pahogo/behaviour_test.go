@@ -181,7 +181,6 @@ func TestTakeOver(t *testing.T) {
 func TestSharedGroup(t *testing.T) {
 	eachVersion(t, func(t *testing.T, version uint) {
 		const count = 120
-		// the fence comes on the same path behind the messages
 		topic, fence := unique("t/"), unique("fence/")
 		var members [3]*client
 		for index := range members {
@@ -192,6 +191,11 @@ func TestSharedGroup(t *testing.T) {
 		publisher := connect(t, version)
 		for _, number := range upTo(count) {
 			publisher.publish(topic, 1, false, number)
+		}
+		// the fence would overtake the messages that wait for room
+		end := time.Now().Add(deadline)
+		for len(members[0].inbox)+len(members[1].inbox)+len(members[2].inbox) < count && time.Now().Before(end) {
+			time.Sleep(time.Millisecond)
 		}
 		publisher.publish(fence, 1, false, "end")
 		seen := map[string]bool{}

@@ -4,12 +4,13 @@
 import collections
 import contextlib
 import itertools
+import select
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from cluster.sessions import admitted, resumed, sleeper
-from harness import V5, Deadline, unique
-from harness.wire import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, ack, properties, publish
+from harness import LARGE_DEADLINE, V5, Deadline, unique
+from harness.wire import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, Wire, ack, properties, publish, subscribe
 
 WINDOW = 10
 # A message lies in its queue's entry, is shared between queues, or is always a body of its own.
@@ -41,9 +42,43 @@ def queued(node, name):
         while (packet := wire.receive()).kind != PUBLISH or packet.topic != marker:
             if packet.kind == PUBLISH:
                 messages.append(packet)
-            answer = PUBCOMP if packet.kind == PUBREL else PUBACK if packet.qos == 1 else PUBREC
-            wire.send(ack(answer, packet.pid))
+            answer(wire, packet)
     return messages
+
+
+def backlog(node, members, acknowledged):
+    """Resumes the members of a group, and takes messages until all acknowledged ones have come, and then up to a marker."""
+    missing = {(topic, number) for topic, count in acknowledged.items() for number in range(count)}
+    messages, deadline = [], Deadline("the group gets all messages", LARGE_DEADLINE)
+    wires = [resumed(node, V5, name) for name in members]
+
+    def take(wire):
+        packet = wire.receive()
+        answer(wire, packet)
+        if packet.kind == PUBLISH and packet.topic != marker:
+            messages.append(packet)
+            missing.discard((packet.topic, number_of(packet)))
+        return packet
+
+    marker = unique("end/")
+    while missing:
+        ready = select.select([wire.socket for wire in wires], [], [], 0 if any(map(Wire.buffered, wires)) else deadline.left())[0]
+        for wire in wires:
+            if wire.buffered() or wire.socket in ready:
+                take(wire)
+    for wire in wires:
+        with contextlib.closing(wire):
+            wire.send(subscribe(V5, 1, (marker, 1)), publish(V5, marker))
+            while getattr(take(wire), "topic", None) != marker:
+                pass
+    return messages
+
+
+def answer(wire, packet):
+    if packet.kind == PUBREL:
+        wire.send(ack(PUBCOMP, packet.pid))
+    elif packet.kind == PUBLISH and packet.qos:
+        wire.send(ack(PUBACK if packet.qos == 1 else PUBREC, packet.pid))
 
 
 class Traffic:
@@ -99,7 +134,7 @@ class Traffic:
         """Each subscriber, and the group as a whole, gets what was acknowledged from these restored nodes."""
         for name, node in zip(self.subscribers, itertools.cycle(nodes)):
             check_numbers(queued(node, name), acknowledged)
-        of_group = [message for name in self.members for message in queued(nodes[0], name)]
+        of_group = backlog(nodes[0], self.members, acknowledged)
         # a group has no order among its members
         check_numbers(sorted(of_group, key=number_of), acknowledged)
 
