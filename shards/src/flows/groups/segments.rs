@@ -294,11 +294,12 @@ impl Shard {
             let state = &mut self.sessions[session].session;
             let is_empty = state.queue_len() == 0;
             // the first page is also read for the age of its messages
-            state.set_served(
-                has_takers && segment.kind != Kind::Declined
-                    || !is_empty && segment.oldest_secs.is_none(),
-            );
-            self.page_all_out(session);
+            let is_served = has_takers && segment.kind != Kind::Declined
+                || !is_empty && segment.oldest_secs.is_none();
+            if state.is_served() != is_served {
+                state.set_served(is_served);
+                self.page_all_out(session);
+            }
             self.record_changes(session);
             self.ask_for_page(session);
             if !is_empty || self.groups.lent_count(session) > 0 {
