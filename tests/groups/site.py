@@ -3,6 +3,7 @@
 
 import contextlib
 import re
+import shutil
 
 import yaml
 
@@ -53,6 +54,8 @@ class Site:
     def close(self):
         for node in self.nodes:
             node.kill()
+        # the stores of three nodes take hundreds of megabytes
+        shutil.rmtree(self.directory, ignore_errors=True)
         # pytest shows it if the test has failed
         print(*(node.log_tail(25) for node in self.nodes), sep="\n")
         assert not any(node.panicked for node in self.nodes)

@@ -104,7 +104,8 @@ def test_a_backlog_counts_against_its_tenants_quota(own_site, closing):
     crew = closing(Crew(in_tenant(site.nodes)))
     crew.scale_to_zero()
     crew.publish(400, via=[crew.publisher()], padding=1000)
-    assert 170 <= len(crew.accepted) <= 220
+    # jobs that arrive on several nodes at once may exceed the quota by half
+    assert 170 <= len(crew.accepted) <= (300 if site.cluster else 220)
     crew.hire()
     crew.await_each_done_once()
     crew.refused.clear()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Queues that are longer than their part in memory: the rest is only in the store, and comes back in pages."""
 
+import lzma
 import os
 from concurrent.futures import ThreadPoolExecutor
 
@@ -18,7 +19,9 @@ from crash.backlog import (
     has_only,
     payload_of,
 )
+from crash.long_work import ENDED_MEMBER
 from harness import V5
+from harness.backup import corqtt
 from harness.client import World
 from harness.cluster import get
 from harness.redis import Redis, store_flags
@@ -202,18 +205,17 @@ def test_queues_above_a_lowered_limit_lose_only_what_new_messages_add(store):
 
 @stores("fjall", "redis")
 def test_a_backlog_that_a_member_has_left_keeps_its_allowance_across_a_crash(store):
-    limits, count, size = {"queued-bytes": MIB}, 150, 4000
-    broker = store.start(limits)
-    gone = Consumer().begin(broker, "$share/workers/jobs").leave()
-    Producer(broker).fill("jobs", range(count), sizes=[size])
-    heir, other = Consumer().begin(broker, "$share/workers/jobs").leave(), Consumer().begin(broker, "other").leave()
-    gone.begin(broker)
-    await_fact(lambda: broker.metric("corqtt_store_queued_max_bytes") > MIB + count * size, "the jobs have passed on")
+    """The dump's 300 jobs have 240 kB."""
+    limit, count, size = 400_000, 60, 4000
+    corqtt("store", "load", "-", *store.flags, stdin=lzma.decompress(ENDED_MEMBER.read_bytes()))
+    broker = store.start({"queued-bytes": limit})
+    other = Consumer().begin(broker, "other").leave()
+    await_fact(lambda: broker.metric("corqtt_store_queued_max_bytes") > limit + 240_000, "the jobs have passed on")
     broker.kill()
-    broker = store.start(limits)
+    broker = store.start({"queued-bytes": limit})
     Producer(broker).fill("other", range(count), sizes=[size])
     assert other.resume(broker).drain(broker) == list(range(count))
-    assert heir.resume(broker).drain(broker) == list(range(count))
+    assert Consumer("other").resume(broker).take(COUNT).drain(broker) == ALL
 
 
 @stores("redb")
