@@ -173,6 +173,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The bridge {{ $labels.bridge }} of {{ $labels.instance }} is connected, but has a problem that the Bridges page names"
+      - alert: CorqttGroupStalled
+        # members take the oldest part of a backlog first, so a group has stalled only if all its nodes with a backlog are idle
+        expr: min by (job, group, filter, tenant) (corqtt_group_backlog_idle_seconds and corqtt_group_backlog_messages > 0) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nobody takes the backlog of the shared group {{ $labels.group }} ({{ $labels.filter }}); check its workers with corqtt ctl groups"
+      - alert: CorqttGroupDeclined
+        expr: sum by (job, group, filter, tenant) (corqtt_group_declined_messages) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The shared group {{ $labels.group }} ({{ $labels.filter }}) has messages that no connected member may read"
       - alert: CorqttDeadLetters
         expr: corqtt_dead_letters > 0
         labels: {severity: warning}

@@ -24,7 +24,7 @@ RULES, GRAFANA = ROOT / "configs/prometheus-alerts.yml", ROOT / "configs/grafana
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """A node with a peer, a store, a certificate, an auth source and a bridge, and a token for it."""
+    """A node with a peer, a store, a certificate, an auth source, a bridge and a group, and a token for it."""
     directory = tmp_path_factory.mktemp("scraped")
     token = dashboard_command("token", directory / "tokens", "prometheus")
     (directory / "users.yml").write_text("users: {}\n")
@@ -37,7 +37,7 @@ def node(tmp_path_factory):
         "dashboard": {"tokens-file": str(directory / "tokens"), "require-login": True},
         "events": {"webhooks": [{"name": "backend", "url": f"http://127.0.0.1:{free_ports(1)[0]}"}]},
     }
-    mqtt = {"bridges": [bridge(free_ports(1)[0], rule("a"))]}
+    mqtt = {"bridges": [bridge(free_ports(1)[0], rule("a"))], "shared": {"declared": [{"group": "g", "filter": "jobs"}]}}
     cluster = Cluster(2, directory=directory, at_once=True, mqtt=mqtt, more=more, listeners=[("tls", listener("tls"))])
     try:
         cluster.await_ready()
@@ -72,17 +72,32 @@ def test_every_alert_that_the_manual_recommends_is_shipped():
         ("CorqttCertificateExpires", "certificate_expiry_timestamp_seconds", [f"{29 * 86400}x20"], [f"{31 * 86400}x20"]),
         ("CorqttStoreUnreachable", "store_unreachable", ["1x20"], ["0x20"]),
         ("CorqttStoreBacklogGrows", "store_backlog_operations", ["0+500x20"], ["0x20", "900 5000 " * 11]),
+        ("CorqttGroupDeclined", "group_declined_messages", ["0x20", "3x20"], ["0x20", "0x17 3x3"]),
         ("CorqttNoLease", "lease_seconds", ["0x20"], ["1.5x20"]),
         ("CorqttTablesDiffer", "table_digest", ["1x20", "2x20"], ["1+2x20", "2+2x20"]),
         ("CorqttTablesDiffer", "table_digest", ["0x20", "2x20"], ["2x20", "2x20"]),
     ],
 )
 def test_an_alert_fires_on_bad_values_only(tmp_path, alert, metric, bad, good):
-    """`bad` and `good` have a series for each node, in promtool's notation, with one sample a minute."""
+    check_alert(tmp_path, alert, {metric: bad}, {metric: good})
 
-    def case(series, expected):
+
+def test_a_group_has_stalled_only_if_no_node_with_a_backlog_gives_any_away(tmp_path):
+    stalled = {"group_backlog_messages": ["9x20", "0x20"], "group_backlog_idle_seconds": ["0+60x20", "0x20"]}
+    busy_elsewhere = stalled | {"group_backlog_messages": ["9x20", "9x20"]}
+    check_alert(tmp_path, "CorqttGroupStalled", stalled, busy_elsewhere)
+
+
+def check_alert(tmp_path, alert, bad, good):
+    """By metric, `bad` and `good` have a series for each node, in promtool's notation, with one sample a minute."""
+
+    def case(metrics, expected):
         query = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}})'
-        inputs = [{"series": f'corqtt_{metric}{{instance="{at}"}}', "values": each.strip()} for at, each in enumerate(series)]
+        inputs = [
+            {"series": f'corqtt_{metric}{{instance="{at}"}}', "values": each.strip()}
+            for metric, series in metrics.items()
+            for at, each in enumerate(series)
+        ]
         return {
             "interval": "1m",
             "input_series": inputs,

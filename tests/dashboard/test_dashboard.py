@@ -21,7 +21,7 @@ acl:
   "plant/#": 3
 """
 PAGES = ("bridges", "overview", "nodes", "clients", "subscriptions", "retained", "publish", "auth", "acl", "profile")
-PAGES += ("traces", "topics", "bans", "system", "webhooks", "dead-letters")
+PAGES += ("traces", "topics", "bans", "system", "webhooks", "dead-letters", "groups")
 ADMINISTRATIVE_ACTION, BANNED = 0x98, 0x8A
 
 

@@ -28,6 +28,7 @@ CALLS = {
     "POST /api/v1/client/disconnect": ({}, {"id": "device"}),
     "DELETE /api/v1/client/session": ({}, {"id": "sleeper"}),
     "DELETE /api/v1/client/queue": ({}, {"id": "sleeper"}),
+    "DELETE /api/v1/group/backlog": ({}, {"group": "g", "filter": "kept"}),
     "DELETE /api/v1/mqtt/retained/{topic}": ({}, {}),
     "POST /api/v1/mqtt/message": ({"topic_name": "$tenants/acme/kept", "payload": "new", "retain": True, "qos": 1}, {}),
     "POST /api/v1/bans": ({"kind": "username", "value": "pump"}, {}),
@@ -101,6 +102,7 @@ def test_no_changing_route_touches_another_tenant(start, start_cluster, spawn, c
     api = bearer(node, operator.token)
     sleeper = clients.connect(node, None, "sleeper", **PUMP, **persistent(V5))
     sleeper.subscribe("kept", 1)
+    sleeper.subscribe("$share/g/kept", 1)
     leave(sleeper)
     eventually(lambda: api.get("/api/v1/bridges")[0]["state"], "connected".__eq__, "the bridge is connected")
     device = clients.connect(node, None, "device", **PUMP)
@@ -117,6 +119,7 @@ def test_no_changing_route_touches_another_tenant(start, start_cluster, spawn, c
         return {
             **{route: api.get(f"/api/v1/{route}", tenant="acme") for route in routes},
             "queue": api.get("/api/v1/client/queue", id="sleeper", tenant="acme")["items"],
+            "backlog": api.get("/api/v1/group/backlog", group="g", filter="kept", tenant="acme")["items"],
             "traces": [(each["id"], each["running"]) for each in api.get("/api/v1/traces", tenant="acme")],
             "tests": [event for event in receiver.events if event["event"] == "webhook.test"],
         }

@@ -21,7 +21,7 @@ const which = { group, filter: levels.join('/') };
 const showBacklog = context.isAdmin ? waitingTable(find('#backlog'), BACKLOG, which, messageRow) : undefined;
 
 /**
- * @param {import('../lib/payload.js').Message & {arrived_at: string | null, declined: boolean, qos: number}} message
+ * @param {import('../lib/payload.js').Message & {topic: string, arrived_at: string | null, declined: boolean, qos: number}} message
  * @param {number} index
  */
 function messageRow(message, index) {
