@@ -24,7 +24,9 @@ pub(crate) struct Report {
     pub(crate) waited_secs: Option<u32>,
     /// In an ordered group: the members that may own buckets.
     pub(crate) candidates: Vec<Candidate>,
-    /// In an ordered group: the buckets with messages in flight, in a head segment, or on their way from there.
+    /// In an ordered group: the buckets with messages in flight.
+    pub(crate) held: BucketSet,
+    /// Those, and the buckets with messages in a head segment or on their way from there.
     pub(crate) busy: BucketSet,
     /// In an ordered group: the buckets that wait in other segments, on a shard that is not the home.
     pub(crate) queued: BucketSet,

@@ -171,6 +171,7 @@ impl Shard {
         let Some(session) = self.sessions.find(client_id) else {
             return Reply::Missing;
         };
+        self.return_from_moving(session);
         if self.groups.is_segment(session) {
             self.sessions[session].session.set_served(false);
             self.page_all_out(session);
@@ -410,6 +411,7 @@ impl Shard {
         match fate {
             Fate::Ended => {}
             Fate::Copied { shared_upto } => {
+                self.note_moved_buckets(session);
                 self.detach_range(session, shared_upto, None);
                 let state = &mut self.sessions[session].session;
                 state.take_will();

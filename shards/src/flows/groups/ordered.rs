@@ -6,12 +6,15 @@ use corqtt_topics::Strategy;
 
 use super::dispatch::{Pass, is_for_any_shard};
 use super::lend::{Reason, Waiting};
-use crate::groups::buckets::{BucketSet, Candidate, bucket_of};
+use crate::groups::buckets::{BucketSet, Candidate, bucket_of, is_ordered};
 use crate::groups::group::{Group, Member};
 use crate::groups::remotes::Remote;
 use crate::groups::segments::{Kind, Tag};
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
+
+/// The time within which a session's new node reports its buckets.
+const MOVED_MS: u64 = 1000;
 
 /// Where a candidate is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +88,9 @@ impl Shard {
     }
 
     pub(super) fn dispatch_in_order(&mut self, group: &mut Group) -> Pass {
+        if group.order.moved_until_ms <= self.now.mono_ms {
+            group.order.moved = BucketSet::default();
+        }
         let segments = self.segments_to_serve(group);
         if segments.iter().all(|(_, kind)| *kind != Kind::Head) {
             group.order.left_at.clear();
@@ -189,11 +195,14 @@ impl Shard {
         let Some(at) = Some(owner).filter(may_read).or_else(next_in_rank) else {
             return self.decline(group, waiting);
         };
-        let member = plan.members[at];
+        let (member, has_room) = (plan.members[at], plan.has_room[at]);
         let is_known = at == owner && group.order.owners(is_everywhere).is_exclusive(bucket);
-        if !plan.has_room[at]
-            || !is_known && self.is_held(group, plan, bucket, Some(member), |_| is_everywhere)
-        {
+        // the session that a message has waited for here may have moved to another node since
+        let mut is_held = || {
+            group.remotes.any(|report| report.held.contains(bucket))
+                || self.is_held(group, plan, bucket, Some(member), |_| is_everywhere)
+        };
+        if !has_room || !is_known && is_held() {
             return false;
         }
         self.send_to_member(&group.filter, waiting, member);
@@ -247,7 +256,8 @@ impl Shard {
         });
         let except = except.map(|member| member.session);
         let (mut sessions, remotes) = (holders.sessions.iter(), holders.remotes.iter());
-        sessions.any(|(session, held)| Some(*session) != except && held.contains(bucket))
+        group.order.moved.contains(bucket)
+            || sessions.any(|(session, held)| Some(*session) != except && held.contains(bucket))
             || (remotes.enumerate()).any(|(at, held)| counts(at) && held.contains(bucket))
     }
 
@@ -255,6 +265,21 @@ impl Shard {
     pub(super) fn add_flights(&self, group: &Group, session: SessionSlot, buckets: &mut BucketSet) {
         for (bucket, topic) in self.sessions[session].session.flights_of(&group.filter) {
             buckets.insert(known_bucket(group.members.strategy, bucket, topic));
+        }
+    }
+
+    /// Notes the buckets that a session takes to another node.
+    pub(crate) fn note_moved_buckets(&mut self, session: SessionSlot) {
+        for filter in Vec::from_iter(self.sessions[session].session.groups().cloned()) {
+            let strategy = self.groups.get(&filter).map(|group| group.members.strategy);
+            if strategy.is_some_and(is_ordered) && self.holds_messages(session, &filter) {
+                let mut group = self.groups.take(&filter);
+                let mut moved = std::mem::take(&mut group.order.moved);
+                self.add_flights(&group, session, &mut moved);
+                group.order.moved = moved;
+                group.order.moved_until_ms = self.now.mono_ms + MOVED_MS;
+                self.groups.put(group);
+            }
         }
     }
 

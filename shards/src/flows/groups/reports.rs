@@ -236,9 +236,11 @@ impl Shard {
             report.candidates.push(candidate);
         }
         group.order.here.set_candidates(report.candidates.clone());
+        report.held = group.order.moved.clone();
         for session in group.members.holders() {
-            self.add_flights(group, session, &mut report.busy);
+            self.add_flights(group, session, &mut report.held);
         }
+        report.busy = report.held.clone();
         for segment in group.segments.all() {
             match segment.kind {
                 Kind::Head => {

@@ -37,16 +37,37 @@ impl Shard {
             {
                 return true;
             }
-            let before = state.inflight_len();
-            let messages = state.return_flights(|filter| *filter == *group.filter);
-            self.metrics.inflight_changed(before, state.inflight_len());
-            // the head segment's copies keep the removals from being written without them
-            self.record_changes(*session);
-            self.return_to_head(group, group.members.strategy, messages);
+            self.return_from(*session, group, group.members.strategy);
             false
         });
         group.members.absent = absent;
         !group.members.absent.is_empty()
+    }
+
+    /// Returns a member's messages of `hash-client` groups before its session moves, which would lose their buckets.
+    pub(crate) fn return_from_moving(&mut self, session: SessionSlot) {
+        for filter in Vec::from_iter(self.sessions[session].session.groups().cloned()) {
+            let view = self.router.topics().group(&filter);
+            if view.is_some_and(|view| view.strategy() == Strategy::HashClient)
+                && !self.sessions[session].session.is_connected()
+                && self.may_change_backlog()
+                && self.keeps_backlog(true)
+            {
+                let mut group = self.groups.take(&filter);
+                self.return_from(session, &mut group, Strategy::HashClient);
+                self.groups.put(group);
+            }
+        }
+    }
+
+    fn return_from(&mut self, session: SessionSlot, group: &mut Group, strategy: Strategy) {
+        let state = &mut self.sessions[session].session;
+        let before = state.inflight_len();
+        let messages = state.return_flights(|filter| *filter == *group.filter);
+        self.metrics.inflight_changed(before, state.inflight_len());
+        // the head segment's copies keep the removals from being written without them
+        self.record_changes(session);
+        self.return_to_head(group, strategy, messages);
     }
 
     /// Takes the messages in flight that go back to their groups out of a session that ends.
