@@ -4,6 +4,7 @@
 //! A worker forgets its unfinished jobs with its connection. It keeps only the packet ids of the QoS 2 jobs that it has done.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use anyhow::{bail, ensure};
 
@@ -80,6 +81,8 @@ pub(super) struct Member {
     unreleased: BTreeMap<u16, usize>,
     /// When each of its connections has ended.
     departures_ms: Vec<u64>,
+    /// From the end of each accepted connection to the next CONNACK.
+    absences: Vec<Range<u64>>,
     /// When it has last connected, subscribed, unsubscribed or left.
     changed_ms: u64,
     /// When it has last read or acknowledged a job.
@@ -118,6 +121,10 @@ impl Member {
 
     pub(super) fn departures_ms(&self) -> &[u64] {
         &self.departures_ms
+    }
+
+    pub(super) fn absences(&self) -> &[Range<u64>] {
+        &self.absences
     }
 
     pub(super) const fn changed_ms(&self) -> u64 {
@@ -159,6 +166,7 @@ impl Member {
             is_subscribed: false,
             unreleased: BTreeMap::new(),
             departures_ms: Vec::new(),
+            absences: Vec::new(),
             changed_ms: 0,
             active_ms: 0,
         }
@@ -201,6 +209,9 @@ impl Member {
 
     fn end_connection(&mut self, now_ms: u64) -> Option<Wire> {
         self.departures_ms.push(now_ms);
+        if self.is_connected() {
+            self.absences.push(now_ms..u64::MAX);
+        }
         self.changed_ms = now_ms;
         if self.profile.lifetime != Lifetime::Lasting {
             (self.comes_ms, self.has_vacancy) = (None, true);
@@ -278,6 +289,9 @@ impl Member {
                     "present: w{number} has lost its session at {now_ms} ms"
                 );
                 self.has_session = true;
+                if let Some(absence) = self.absences.last_mut() {
+                    absence.end = now_ms;
+                }
                 if !std::mem::take(&mut self.silent).is_empty() {
                     self.departures_ms.push(now_ms);
                 }

@@ -19,7 +19,7 @@ pub(in super::super) fn check(
         .filter(|each| groups[each.group].is_ordered())
     {
         let jobs = member.held().map(|held| &record.jobs[held.job]);
-        for job in jobs.filter(|job| !may_have_stayed(job, member)) {
+        for job in jobs.filter(|job| !may_have_stayed(job, member, &groups[job.group])) {
             let holder = holders.entry((job.group, job.key));
             let (holder, other) = *holder.or_insert((member.number, job));
             if holder != member.number {

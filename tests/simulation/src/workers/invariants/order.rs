@@ -2,10 +2,14 @@
 //! While no node fails, an ordered group does the jobs of one publisher, key and QoS in the order of their publishing.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+
+use corqtt_settings::GroupStrategy;
 
 use super::super::group::Group;
-use super::super::member::Member;
+use super::super::member::{Member, NOTICED_MS};
 use super::super::record::{Job, Record};
+use super::waiting::AWAY_MS;
 
 pub(in super::super) fn check(
     record: &Record,
@@ -24,17 +28,23 @@ pub(in super::super) fn check(
             let (job, earlier) = (job.story(), Job::story(earlier));
             return Some(format!("order: {job} has overtaken {earlier}"));
         }
-        if groups[job.group].is_ordered() && !may_have_stayed(job, &members[done.member]) {
+        let group = &groups[job.group];
+        if group.is_ordered() && !may_have_stayed(job, &members[done.member], group) {
             latest.insert(flow, (done.position, job));
         }
     }
     None
 }
 
-/// Whether a job may have stayed with a member while that was gone, as QoS 2 demands. Its key then goes on without it.
-pub(super) fn may_have_stayed(job: &Job, member: &Member) -> bool {
+/// Whether a job may have stayed with a member that was gone for some seconds, as QoS 2 demands. Its key then goes on without
+/// it. With `hash-client` any move of the session does that.
+pub(super) fn may_have_stayed(job: &Job, member: &Member, group: &Group) -> bool {
     let done_ms = job.completions.first().map_or(u64::MAX, |done| done.at_ms);
-    let mut departures_ms = member.departures_ms().iter();
-    job.qos.min(member.profile.qos) == 2
-        && departures_ms.any(|at_ms| (job.sent_ms..done_ms).contains(at_ms))
+    let frees_key = |absence: &Range<u64>| {
+        absence.start < done_ms
+            && job.sent_ms < absence.end
+            && (absence.end - absence.start >= AWAY_MS - NOTICED_MS
+                || group.strategy == GroupStrategy::HashClient)
+    };
+    job.qos.min(member.profile.qos) == 2 && member.absences().iter().any(frees_key)
 }
