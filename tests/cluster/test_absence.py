@@ -84,8 +84,9 @@ def test_what_a_member_leaves_behind_waits_for_an_offline_member_on_another_node
         publish_jobs(opened(cluster.nodes[1])[0], topic)
         worker.reset()
         deadline = Deadline("all jobs wait for the offline member")
-        while Api(cluster.nodes[1]).get("/api/v1/client", id=name)["client"]["queue"] < len(JOBS):
+        while Api(cluster.nodes[1]).get("/api/v1/group", group="workers", filter=topic)["backlog"] < len(JOBS):
             deadline.pause()
+        assert sorted(received([resumed(cluster.nodes[1], V5, name)], len(JOBS))) == sorted(JOBS)
 
 
 def test_a_killed_nodes_share_is_counted_when_the_group_has_no_member_left(own_cluster):

@@ -119,7 +119,8 @@ def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_clus
     print(f"the move took {took:.2f} s")
     assert (connack.reason, connack.resumed) == (0, True)
     assert seconds is None or took <= seconds
-    assert payloads_so_far(client, opened(old)[0], topic, 1) == [b"queued"]
+    assert client.expect_message().payload == b"queued"
+    assert payloads_so_far(client, opened(old)[0], topic, 1) == []
 
 
 @pytest.mark.parametrize("is_at_leader", (False, pytest.param(True, marks=FULL)))
