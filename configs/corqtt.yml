@@ -283,6 +283,19 @@ mqtt:
     # strategies of groups by their names, where they differ
     # takes a block of keys with texts; default: none
     #groups:
+    # by the name of a group: the unacknowledged messages that each member may hold, from 1 to 65535
+    # takes a block of keys with texts; default: about two seconds of each member's work
+    #windows:
+    #declared:
+        # name of a group that stores its QoS 1 and 2 messages even without members
+        # takes a text; default: none
+      #- group:
+        # topic filter of that group, as its members write it behind $share/NAME/
+        # takes a text; default: none
+        #filter:
+        # tenant of the group's members
+        # takes a text; default: the clients without a tenant
+        #tenant:
   limits:
     # maximum open connections, including those before CONNECT; 0 = only the limit of open files; the same as
     # maximum-clients

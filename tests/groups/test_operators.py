@@ -11,11 +11,11 @@ import yaml
 from api.routes import eventually
 from groups.crew import HANGS, Crew
 from groups.site import dropped
-from harness import Deadline
+from harness import V5, Deadline
 from harness.backup import Operator, url
 from harness.ctl import Ctl
 from harness.login import bearer
-from harness.wire import opened
+from harness.wire import SUBACK, opened, subscribe
 from tenants.site import door, listeners, put
 
 GROUP, BACKLOG = "/api/v1/group", "/api/v1/group/backlog"
@@ -77,7 +77,7 @@ def test_a_group_shows_its_backlog_and_what_each_member_holds_and_does(start):
     assert (row["strategy"], row["stored"], row["declared"], row["age_seconds"]) == ("random", True, False, 0)
     assert [(each["group"], each["filter"]) for each in ctl.json("groups")] == [("workers", "jobs/#")]
 
-    first.job_seconds, second = HANGS, crew.hire(HANGS, clean=True, connect={"ReceiveMaximum": 2})
+    first.job_seconds, second = HANGS, crew.hire(HANGS, clean=True, connect={"receive_maximum": 2})
     crew.publish(200, padding=100)
     assert await_group(site, backlog=193, held=7)["backlog_bytes"] >= 193 * 100
     members = {each["client_id"]: each for each in ctl.json("groups", "workers")["members"]}
@@ -136,6 +136,7 @@ def test_a_backlog_is_no_client_and_no_subscription(start):
     assert site.api.get("/api/v1/mqtt/subscriptions/page")["items"] == [{"filter": "$share/workers/jobs/#", "count": 1}]
 
 
+@pytest.mark.full
 def test_each_tenant_has_its_own_group(start, closing):
     site = start({"declared": [WORKERS | {"tenant": name} for name in ("acme", "bolt")]}, listeners=listeners())
     ctl = site.ctl
@@ -159,17 +160,20 @@ def test_many_groups_and_members_are_paged_and_have_few_series(start, closing):
     site = start({"declared": [WORKERS]})
     for node in site.nodes:
         wire = closing(opened(node)[0])
-        for number in range(1200):
-            wire.subscribe(f"$share/g{number:04}/other", 1)
-    members = [closing(opened(site.nodes[0], client_id=f"m{number:03}")[0]) for number in range(250)]
+        wire.send(subscribe(V5, 1, *((f"$share/g{number:04}/other", 1) for number in range(1200))))
+        assert set(wire.expect(SUBACK).codes) == {1}
+    members = [closing(opened(site.nodes[0], client_id=f"m{number:03}")[0]) for number in range(120)]
+    # a long filter makes a shard describe its members in several steps
+    long = "m" * 12_000
     for wire in members:
-        wire.subscribe("$share/g0000/more", 1)
+        wire.send(subscribe(V5, 1, (f"$share/g0000/{long}", 1)))
+    assert all(wire.expect(SUBACK).codes == [1] for wire in members)
     rows = site.ctl.json("groups", "-n", 2000)
     assert len({(row["group"], row["filter"]) for row in rows}) == len(rows) == 1202
-    assert sum(row["connected"] for row in rows) == 1200 * len(site.nodes) + 250
-    assert "add --filter with one of more, other" in site.ctl.run("groups", "g0000", status=2).stderr
-    listed = site.ctl.json("groups", "g0000", "--filter=more", "-n", 300)["members"]
-    assert [member["client_id"] for member in listed] == [f"m{number:03}" for number in range(250)]
+    assert sum(row["connected"] for row in rows) == 1200 * len(site.nodes) + 120
+    assert f"add --filter with one of {long}, other" in site.ctl.run("groups", "g0000", status=2).stderr
+    listed = site.ctl.json("groups", "g0000", f"--filter={long}", "-n", 300)["members"]
+    assert [member["client_id"] for member in listed] == [f"m{number:03}" for number in range(120)]
     assert len(series(site, "backlog_messages", ".*")) == 101 * len(site.nodes)
     assert series(site, "backlog_messages") == [0] * len(site.nodes)
 

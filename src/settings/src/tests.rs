@@ -657,7 +657,7 @@ fn the_documented_defaults_are_the_defaults() {
             }
         })
         .collect();
-    // a source, a bridge, a sink and a webhook have keys without a default
+    // a source, a bridge, a declared group, a sink and a webhook have keys without a default
     let uncommented = uncommented
         .replace("    - name:\n      datasource:\n      conf-path:\n", "")
         .replacen(
@@ -666,6 +666,7 @@ fn the_documented_defaults_are_the_defaults() {
             1,
         )
         .replace("- filter:", "- filter: a")
+        .replace("- group:\n        filter:", "- group: a\n        filter: a")
         .replace("- name:\n    topics:", "- name: s\n    topics: t")
         .replace(
             "postgresql:\n      url:",
