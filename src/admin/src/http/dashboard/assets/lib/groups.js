@@ -10,13 +10,14 @@ import { lines, status } from './widgets.js';
  *   held: number, done_rate: number}} Group
  */
 
+const IDLE_SECONDS = 10;
 /** As in the node's problems. */
 const STALLED_SECONDS = 300;
 
 /** @param {Group} group */
 function progress({ backlog, connected, idle_seconds }) {
   if (connected === 0) return status(backlog > 0 ? 'warn' : 'idle', 'No member connected');
-  if (idle_seconds >= STALLED_SECONDS) return status('warn', `Nothing taken for ${duration(idle_seconds)}`);
+  if (idle_seconds >= IDLE_SECONDS) return status(idle_seconds >= STALLED_SECONDS ? 'warn' : 'idle', `Nothing taken for ${duration(idle_seconds)}`);
   return status('good', backlog > 0 ? 'Working' : 'Keeping up');
 }
 
