@@ -71,11 +71,14 @@ impl Recording {
     }
 
     /// A node of a cluster whose protocol level has no backlogs, so that a group's messages pass from member to member.
-    fn without_backlogs(&self, shards: u8) -> Broker {
+    fn without_backlogs(&self, shards: u8, change: impl FnOnce(&mut Config)) -> Broker {
         let (mailbox, routes) = mailbox::blocking();
         let broker = Broker::on(
             setup(shards, Runtime::Epoll, false),
-            |config| config.nodes = 1,
+            |config| {
+                config.nodes = 1;
+                change(config);
+            },
             |ports| {
                 ports.store = Box::new(self.clone());
                 for mailboxes in [&mut ports.shards, &mut ports.marks] {
@@ -340,7 +343,7 @@ fn a_commit_comes_whatever_is_published_to_many() {
 fn a_message_of_a_group_leaves_its_member_in_the_commit_that_gives_it_to_another() {
     const MESSAGES: u16 = 1_000;
     let store = Recording::default();
-    let broker = store.without_backlogs(1);
+    let broker = store.without_backlogs(1, |_| {});
     let subscribe = |id: &str| {
         let mut client = Client::open(broker.address);
         client.send(&persistent_connect(id, true, 600, 1));
@@ -402,7 +405,7 @@ fn member(broker: &Broker, id: &str) -> Client {
 #[test]
 fn messages_of_a_group_stay_with_who_has_them_while_nobody_else_is_connected() {
     let store = Recording::default();
-    let broker = store.without_backlogs(1);
+    let broker = store.without_backlogs(1, |_| {});
     let (mut away, mut last) = (member(&broker, "away"), member(&broker, "last"));
     away.send(&[0xE0, 0]);
     away.expect_end();
@@ -427,7 +430,7 @@ fn messages_of_a_group_stay_with_who_has_them_while_nobody_else_is_connected() {
 #[test]
 fn a_message_of_a_group_is_never_without_a_member_or_a_record() {
     let store = Recording::default();
-    let broker = store.without_backlogs(2);
+    let broker = store.without_backlogs(2, |_| {});
     let (first, second) = (on_shard(1, "first"), on_shard(0, "second"));
     let mut leaving = member(&broker, &first);
     let mut publisher = broker.client("p");
@@ -500,7 +503,7 @@ fn expect_on_loan(store: &Recording, client: &mut Client, given_up: impl Fn(&[Ve
 fn a_message_that_a_clean_session_is_given_stays_in_the_store_until_its_client_has_it() {
     for guest_on in [0, 1] {
         let store = Recording::default();
-        let broker = store.broker(2, |_| {});
+        let broker = store.without_backlogs(2, |_| {});
         let mut guest = two_on_loan(&broker, guest_on);
         let first = on_shard(0, "first");
         // the store keeps the messages in the session of `first` if the guest is on the same shard, and otherwise in intent
@@ -519,7 +522,7 @@ fn a_message_that_a_clean_session_is_given_stays_in_the_store_until_its_client_h
 #[test]
 fn a_message_that_one_clean_session_leaves_to_another_is_over_when_that_one_has_it() {
     let store = Recording::default();
-    let broker = store.broker(1, |_| {});
+    let broker = store.without_backlogs(1, |_| {});
     let mut leaving = two_on_loan(&broker, 0);
     for _ in 0..2 {
         assert_eq!(leaving.packet().0, 0x32);
@@ -536,7 +539,7 @@ fn a_message_that_one_clean_session_leaves_to_another_is_over_when_that_one_has_
 fn what_a_clean_session_leaves_unacknowledged_returns_to_the_member_that_is_kept() {
     for guest_on in [0, 1] {
         let store = Recording::default();
-        let broker = store.broker(2, |_| {});
+        let broker = store.without_backlogs(2, |_| {});
         let mut guest = two_on_loan(&broker, guest_on);
         for _ in 0..2 {
             assert_eq!(guest.packet().0, 0x32);
@@ -561,7 +564,7 @@ fn what_a_clean_session_leaves_unacknowledged_returns_to_the_member_that_is_kept
 #[test]
 fn a_member_keeps_its_messages_where_no_other_has_room() {
     for policy in [QueueFull::DropOldest, QueueFull::Reject] {
-        let broker = Recording::default().broker(1, |config| {
+        let broker = Recording::default().without_backlogs(1, |config| {
             config.session.queue_full = policy;
             config.session.queue_messages_max = 2;
         });
@@ -634,7 +637,7 @@ fn no_message_goes_to_a_member_that_has_just_ended() {
 fn a_session_that_ends_is_in_the_store_until_others_have_its_shared_messages() {
     const MESSAGES: u16 = 2000;
     let store = Recording::default();
-    let broker = store.without_backlogs(1);
+    let broker = store.without_backlogs(1, |_| {});
     let _leaving = member(&broker, "first");
     let mut publisher = broker.client("p");
     for id in 1..=MESSAGES {
