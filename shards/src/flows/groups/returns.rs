@@ -76,7 +76,11 @@ impl Shard {
         if !self.sessions[session].session.has_windows() || !self.keeps_backlog(is_stored) {
             return Vec::new();
         }
-        self.sessions[session].session.return_flights(|_| true)
+        let state = &mut self.sessions[session].session;
+        let before = state.inflight_len();
+        let messages = state.return_flights(|_| true);
+        self.metrics.inflight_changed(before, state.inflight_len());
+        messages
     }
 
     /// Returns the messages of [`Self::take_returning`], once their session has left its groups.

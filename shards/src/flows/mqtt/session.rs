@@ -147,11 +147,12 @@ impl Shard {
         if is_stored {
             (0..restarted).for_each(|_| self.persistence.batch_mut().begin_atomic());
         }
-        self.metrics.inflight_ended(slot.session.inflight_len());
         self.limits
             .rates_mut()
             .end(session, slot.hash, self.now.mono_ms);
         let returning = self.take_returning(session);
+        self.metrics
+            .inflight_ended(self.sessions[session].session.inflight_len());
         let unsent = self.sessions[session].session.into_unsent();
         let is_one_commit = is_stored && unsent.is_shared();
         if is_one_commit {
