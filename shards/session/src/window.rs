@@ -4,6 +4,9 @@
 //! The window is what the member has acknowledged in the last two seconds. That doubles with each round trip of a fast
 //! member, and stays small for a slow one. A member that collects messages and acknowledges them together would be starved by
 //! that rule, so a *burst* of acknowledgements multiplies the window. Only acknowledgements enlarge it.
+//!
+//! Some clients do one job after the other and still send their acknowledgements together, as paho does at QoS 2. Such a *serial*
+//! member takes as much longer as its window is larger, and is then held to two seconds of its pace.
 
 /// The window before the first acknowledgement, and the least one afterwards: one message in work, and the next one at hand.
 const FIRST_MESSAGES: u32 = 4;
@@ -11,7 +14,10 @@ const MESSAGES_MIN: u32 = 2;
 /// Acknowledgements are counted in so many periods of this length.
 const PERIODS: usize = 4;
 const PERIOD_MS: u64 = 500;
+const HELD_MS: u64 = PERIODS as u64 * PERIOD_MS;
 const BURST_GROWTH: u32 = 8;
+/// The growth for a serial member. It shows whether that member still is one.
+const SERIAL_GROWTH: u32 = 2;
 /// A burst lasts this part of the silence before it, and at most `BURST_MS_MAX`.
 const SILENCE_PER_BURST: u64 = 8;
 const BURST_MS_MAX: u64 = 1000;
@@ -32,10 +38,16 @@ pub struct Window {
     /// The last acknowledgement, or the last time that the member held nothing.
     silent_since_ms: u64,
     burst: Burst,
+    /// The last burst that acknowledged all that the member held.
+    last_whole: Burst,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Burst {
+    silence_ms: u64,
+    is_serial: bool,
+    /// The largest window while this burst counts.
+    ceiling: u32,
     ends_ms: u64,
     /// What the member held when the burst began, and how much it has acknowledged since.
     held: u32,
@@ -46,13 +58,27 @@ struct Burst {
 
 impl Burst {
     /// Three quarters count as all, since a few messages may have come after the member had closed its batch.
-    const fn messages(&self) -> u32 {
-        let is_whole =
-            self.acknowledged >= MESSAGES_MIN && self.acknowledged >= self.held - self.held / 4;
-        if is_whole {
-            self.acknowledged.saturating_mul(BURST_GROWTH)
-        } else {
-            0
+    #[inline]
+    const fn is_whole(&self) -> bool {
+        self.acknowledged >= MESSAGES_MIN && self.acknowledged >= self.held - self.held / 4
+    }
+
+    /// Whether a message took about as long as in `other`.
+    fn has_pace_of(&self, other: &Self) -> bool {
+        let own = self.silence_ms * u64::from(other.held);
+        let others = other.silence_ms * u64::from(self.held);
+        other.held > 0 && 2 * own.max(others) <= 3 * own.min(others)
+    }
+
+    /// Sets the ceiling by comparison with the whole burst `before`.
+    #[cold]
+    fn compare(&mut self, before: &Self) {
+        let is_resized = self.held.max(before.held) >= 2 * self.held.min(before.held);
+        self.is_serial = self.has_pace_of(before) && (is_resized || before.is_serial);
+        if self.is_serial && is_resized {
+            self.ceiling = (u64::from(self.held) * HELD_MS / self.silence_ms) as u32;
+        } else if before.is_serial {
+            self.ceiling = self.held * SERIAL_GROWTH;
         }
     }
 }
@@ -68,6 +94,7 @@ impl Window {
             period_ends_ms: 0,
             silent_since_ms: 0,
             burst: Burst::default(),
+            last_whole: Burst::default(),
         }
     }
 
@@ -114,15 +141,19 @@ impl Window {
             true => self.recent_sum,
             false => self.recent(now_ms),
         };
-        let burst = match now_ms < self.burst.lapses_ms {
-            true => self.burst.messages(),
-            false => 0,
+        let burst = &self.burst;
+        let size = match (now_ms < burst.lapses_ms, burst.is_whole()) {
+            (true, true) => recent
+                .max(burst.acknowledged.saturating_mul(BURST_GROWTH))
+                .min(burst.ceiling),
+            (true, false) => recent.min(burst.ceiling),
+            (false, _) => recent,
         };
         let least = match self.done {
             0 => FIRST_MESSAGES,
             _ => MESSAGES_MIN,
         };
-        recent.max(burst).max(least)
+        size.max(least)
     }
 
     fn passed_periods(&self, now_ms: u64) -> usize {
@@ -178,15 +209,24 @@ impl Window {
 
     fn begin_burst(&mut self, now_ms: u64) {
         let silence_ms = now_ms.saturating_sub(self.silent_since_ms);
+        if self.burst.is_whole() {
+            self.last_whole = self.burst;
+        }
         self.burst = Burst {
+            silence_ms,
+            is_serial: false,
+            ceiling: u32::MAX,
             ends_ms: now_ms + (silence_ms / SILENCE_PER_BURST).min(BURST_MS_MAX),
             held: self.held,
             acknowledged: 0,
             lapses_ms: match silence_ms {
                 BATCH_SILENCE_MS.. => u64::MAX,
-                _ => now_ms + PERIODS as u64 * PERIOD_MS,
+                _ => now_ms + HELD_MS,
             },
         };
+        if silence_ms >= BATCH_SILENCE_MS {
+            self.burst.compare(&self.last_whole);
+        }
     }
 
     /// Forgets all that the last connection has shown.
@@ -242,6 +282,38 @@ mod tests {
         let held = holdings(10_000, 1000, 20);
         assert_eq!(held[..2], [32, 256]);
         assert!(held[2..].iter().all(|held| *held >= 1000), "{held:?}");
+    }
+
+    /// As `holdings`, for a member that acknowledges all at once, after as long as `wait_ms` says for a round and a holding.
+    fn batches(wait_ms: impl Fn(u32, u64) -> u64) -> Vec<u32> {
+        let (mut window, mut now_ms) = (Window::new(), START_MS);
+        fill(&mut window, now_ms);
+        let round = |number| {
+            now_ms += wait_ms(number, window.held().into());
+            for _ in 0..window.held() {
+                window.handle_acknowledged(now_ms);
+                fill(&mut window, now_ms);
+            }
+            window.held()
+        };
+        (0..30).map(round).collect()
+    }
+
+    #[test]
+    fn a_serial_worker_that_acknowledges_together_holds_four_seconds_of_jobs_at_most() {
+        for (job_ms, least, most) in [(10, 200, 400), (50, 40, 80), (200, 10, 20), (5000, 2, 4)] {
+            let held = batches(|_, held| held * job_ms);
+            let is_right = |held| (least..=most).contains(held);
+            assert!(held[2..].iter().all(is_right), "{job_ms}: {held:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_with_a_timer_that_was_taken_for_serial_gets_a_full_batch() {
+        let held = batches(|round, _| if round == 0 { 1250 } else { 10_000 });
+        assert_eq!(held[..6], [32, 6, 12, 96, 768, 6144]);
+        let held = batches(|round, held| if round < 9 { held * 5000 } else { 10_000 });
+        assert!(held[15] >= 1000, "{held:?}");
     }
 
     #[test]
