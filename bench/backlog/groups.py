@@ -109,8 +109,10 @@ def group_windows(bed: Testbed) -> None:
         goal = 0.8 * steady.rate(STEADY_SECONDS * min(bed.asked.scale * 2, 1))
         steady.close()
         member, began = member_with_backlog(bed, kind, None, is_shared=True), time.monotonic()
-        while (rate := member.rate(1)) < goal and time.monotonic() < began + RAMP_SECONDS_MAX:
-            pass
+        # the best second counts, since the backlog may run out
+        rate = 0.0
+        while rate < goal and time.monotonic() < began + RAMP_SECONDS_MAX:
+            rate = max(rate, member.rate(1))
         member.close()
         figure = f"{rate:,.0f}/s after {time.monotonic() - began:.0f} s"
         bed.table.goal(name, figure, f"{goal:,.0f}/s within {RAMP_SECONDS_MAX} s, 0.8 of the rate without a window", rate >= goal)
