@@ -4,11 +4,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use corqtt_codec::QoS;
 use corqtt_port::routes::Label;
 use corqtt_topics::{ShardId, StreamSet};
 
 use super::buckets::BucketSet;
-use super::report::{Demand, Report};
+use super::report::{Arrived, Demand, Report};
 use super::transfer::Address;
 
 /// A shard that has sent no report for this long is forgotten, and so is a transfer that no report has covered.
@@ -19,6 +20,7 @@ const UNCOVERED_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug)]
 struct Sent {
     number: u64,
+    qos: QoS,
     at_ms: u64,
     bytes: usize,
     bucket: u16,
@@ -39,8 +41,8 @@ pub(crate) struct Remote {
     demand: Demand,
     uncovered: VecDeque<Sent>,
     uncovered_bytes: usize,
-    /// The number of its last transfer to this shard.
-    arrived: u64,
+    /// Its last transfers to this shard.
+    arrived: Arrived,
     /// What it has been told; `None` if it waits for an answer.
     told: Option<(Report, Demand)>,
 }
@@ -67,7 +69,7 @@ impl Remote {
         &self.report
     }
 
-    pub(crate) const fn arrived(&self) -> u64 {
+    pub(crate) const fn arrived(&self) -> Arrived {
         self.arrived
     }
 
@@ -93,7 +95,7 @@ impl Remote {
     /// Notes a transfer, in an ordered group for the candidate with this index.
     pub(crate) fn handle_sent(
         &mut self,
-        (number, bucket): (u64, u16),
+        (number, qos, bucket): (u64, QoS, u16),
         candidate: Option<usize>,
         bytes: usize,
         at_ms: u64,
@@ -102,6 +104,7 @@ impl Remote {
         let member = candidate.and_then(|at| candidates.get(at));
         self.uncovered.push_back(Sent {
             number,
+            qos,
             at_ms,
             bytes,
             bucket,
@@ -114,7 +117,9 @@ impl Remote {
     fn handle_demand(&mut self, mut demand: Demand) {
         // a number that is not among these is old, or belongs to an earlier run of this shard
         let last = self.uncovered.back().map_or(0, |sent| sent.number);
-        self.forget_while(|sent| (sent.number..=last).contains(&demand.arrived));
+        self.uncovered
+            .retain(|sent| !(sent.number..=last).contains(&demand.arrived.last(sent.qos)));
+        self.uncovered_bytes = self.uncovered.iter().map(|sent| sent.bytes).sum();
         let candidates = &self.report.candidates;
         for sent in &self.uncovered {
             demand.subtract(candidates.iter().position(|each| each.id == sent.member));
@@ -193,7 +198,7 @@ impl Remotes {
                 demand: Demand::default(),
                 uncovered: VecDeque::new(),
                 uncovered_bytes: 0,
-                arrived: 0,
+                arrived: Arrived::default(),
                 told: None,
             };
             self.0.insert(at, new);
@@ -215,9 +220,9 @@ impl Remotes {
         }
     }
 
-    pub(crate) fn handle_arrived(&mut self, sender: u64, number: u64) {
+    pub(crate) fn handle_arrived(&mut self, sender: u64, qos: QoS, number: u64) {
         if let Ok(at) = self.0.binary_search_by_key(&sender, |known| known.id) {
-            self.0[at].arrived = number;
+            self.0[at].arrived.set_last(qos, number);
         }
     }
 
@@ -248,7 +253,9 @@ mod tests {
 
     const OTHER: (u64, ShardId, u8) = (9, ShardId(1), 1);
 
-    fn ask(remotes: &mut Remotes, arrived: u64, now: u32) {
+    fn ask(remotes: &mut Remotes, last: u64, now: u32) {
+        let mut arrived = Arrived::default();
+        arrived.set_last(QoS::AtLeastOnce, last);
         let demand = Demand {
             arrived,
             now,
@@ -261,7 +268,7 @@ mod tests {
     fn send(remotes: &mut Remotes, next: &mut u64) -> u64 {
         let (first, remote) = (*next, &mut remotes.all_mut()[0]);
         while remote.wants(true) {
-            remote.handle_sent((*next, 0), None, 10, 0);
+            remote.handle_sent((*next, QoS::AtLeastOnce, 0), None, 10, 0);
             *next += 1;
         }
         *next - first
@@ -278,6 +285,19 @@ mod tests {
         }
         ask(&mut remotes, 101, 5);
         assert_eq!(send(&mut remotes, &mut next), 2);
+    }
+
+    #[test]
+    fn a_later_qos_1_transfer_does_not_cover_one_with_qos_2() {
+        let mut remotes = Remotes::default();
+        ask(&mut remotes, 0, 2);
+        for sent in [(100, QoS::ExactlyOnce, 7), (101, QoS::AtLeastOnce, 8)] {
+            remotes.all_mut()[0].handle_sent(sent, None, 10, 0);
+        }
+        ask(&mut remotes, 101, 2);
+        let mut buckets = BucketSet::default();
+        remotes.all()[0].add_uncovered(&mut buckets);
+        assert_eq!([7, 8].map(|bucket| buckets.contains(bucket)), [true, false]);
     }
 
     #[test]

@@ -32,11 +32,26 @@ pub(crate) struct Report {
     pub(crate) queued: BucketSet,
 }
 
+/// The numbers of the last transfers that have arrived from one shard. Each QoS has its own, because QoS 1 overtakes a QoS 2
+/// message that waits for its intent record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Arrived([u64; 2]);
+
+impl Arrived {
+    pub(crate) fn last(self, qos: QoS) -> u64 {
+        self.0[usize::from(qos == QoS::ExactlyOnce)]
+    }
+
+    pub(crate) fn set_last(&mut self, qos: QoS, number: u64) {
+        self.0[usize::from(qos == QoS::ExactlyOnce)] = number;
+    }
+}
+
 /// What a shard wants from one other shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Demand {
-    /// The number of the last transfer that has arrived from there. Later ones count against the rest.
-    pub(crate) arrived: u64,
+    /// Later transfers from there count against the rest.
+    pub(crate) arrived: Arrived,
     /// What members have room for, and what they will take soon after.
     pub(crate) now: u32,
     pub(crate) ahead: u32,

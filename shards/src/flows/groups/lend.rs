@@ -250,7 +250,7 @@ impl Shard {
             Reason::Demand(candidate) => candidate,
             _ => None,
         };
-        let sent = (transfer.number, transfer.bucket);
+        let sent = (transfer.number, message.qos, transfer.bucket);
         remote.handle_sent(sent, candidate, message.size(), self.now.mono_ms);
         let is_move = is_stored && message.qos == QoS::ExactlyOnce;
         let mut routed = Routed {
