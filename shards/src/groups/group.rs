@@ -71,6 +71,9 @@ pub(crate) struct Order {
     /// By bucket: the head segment's last sequence number when a message of the bucket left it. A message that comes back goes
     /// ahead of those that were there then.
     pub(crate) left_at: BTreeMap<u16, u64>,
+    /// The buckets of which this shard has sent messages home. Later ones follow them, until none is on its way in either
+    /// direction.
+    pub(crate) returning: BucketSet,
     /// The buckets that sessions have taken to other nodes. They count as held here until those have surely reported them.
     pub(crate) moved: BucketSet,
     pub(crate) moved_until_ms: u64,

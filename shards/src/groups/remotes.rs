@@ -10,7 +10,7 @@ use corqtt_topics::{ShardId, StreamSet};
 
 use super::buckets::BucketSet;
 use super::report::{Arrived, Demand, Report};
-use super::transfer::Address;
+use super::transfer::{Address, Transfer};
 
 /// A shard that has sent no report for this long is forgotten, and so is a transfer that no report has covered.
 const VALID_MS: u64 = 3000;
@@ -43,6 +43,8 @@ pub(crate) struct Remote {
     uncovered_bytes: usize,
     /// Its last transfers to this shard.
     arrived: Arrived,
+    /// It has sent a message back since `uncovered` was last empty.
+    has_returned: bool,
     /// What it has been told; `None` if it waits for an answer.
     told: Option<(Report, Demand)>,
 }
@@ -77,6 +79,16 @@ impl Remote {
         self.uncovered.len()
     }
 
+    /// See [`Demand::has_stragglers`].
+    pub(crate) fn is_due_stragglers(&self) -> bool {
+        self.has_returned && !self.uncovered.is_empty()
+    }
+
+    /// Whether it is the home, and a message that has gone back to it or a later one may be on its way.
+    pub(crate) fn awaits_returns(&self) -> bool {
+        self.report.is_home && (!self.uncovered.is_empty() || self.demand.has_stragglers)
+    }
+
     pub(crate) const fn has_room_on_the_way(&self) -> bool {
         self.uncovered_bytes < UNCOVERED_BYTES_MAX
     }
@@ -100,6 +112,7 @@ impl Remote {
         bytes: usize,
         at_ms: u64,
     ) {
+        self.has_returned &= !self.uncovered.is_empty();
         let candidates = &self.report.candidates;
         let member = candidate.and_then(|at| candidates.get(at));
         self.uncovered.push_back(Sent {
@@ -199,6 +212,7 @@ impl Remotes {
                 uncovered: VecDeque::new(),
                 uncovered_bytes: 0,
                 arrived: Arrived::default(),
+                has_returned: false,
                 told: None,
             };
             self.0.insert(at, new);
@@ -220,9 +234,15 @@ impl Remotes {
         }
     }
 
-    pub(crate) fn handle_arrived(&mut self, sender: u64, qos: QoS, number: u64) {
+    pub(crate) fn handle_arrived(&mut self, sender: u64, qos: QoS, transfer: Transfer) {
         if let Ok(at) = self.0.binary_search_by_key(&sender, |known| known.id) {
-            self.0[at].arrived.set_last(qos, number);
+            let remote = &mut self.0[at];
+            remote.arrived.set_last(qos, transfer.number);
+            if transfer.is_return {
+                // the report that withdraws the credits may come later
+                remote.demand.credits.clear();
+                remote.has_returned = true;
+            }
         }
     }
 

@@ -57,6 +57,8 @@ pub(crate) struct Demand {
     pub(crate) ahead: u32,
     /// In an ordered group: how many messages each of [`Report::candidates`] takes.
     pub(crate) credits: Vec<u32>,
+    /// From a home to a shard that has sent messages back: later ones may still be on their way to it.
+    pub(crate) has_stragglers: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -238,7 +238,7 @@ impl Shard {
         let mut group = self.groups.take(filter);
         group
             .remotes
-            .handle_arrived(address.sender, outgoing.message().qos, transfer.number);
+            .handle_arrived(address.sender, outgoing.message().qos, transfer);
         if !is_delivered {
             let tag = Tag {
                 declines: transfer.declines,

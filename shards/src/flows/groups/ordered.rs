@@ -88,6 +88,14 @@ impl Shard {
     }
 
     pub(super) fn dispatch_in_order(&mut self, group: &mut Group) -> Pass {
+        let pass = self.pass_in_order(group);
+        if pass == Pass::Complete && !group.remotes.all().iter().any(Remote::awaits_returns) {
+            group.order.returning = BucketSet::default();
+        }
+        pass
+    }
+
+    fn pass_in_order(&mut self, group: &mut Group) -> Pass {
         if group.order.moved_until_ms <= self.now.mono_ms {
             group.order.moved = BucketSet::default();
         }
@@ -143,6 +151,9 @@ impl Shard {
     ) -> bool {
         let (strategy, bucket) = (group.members.strategy, waiting.tag.bucket);
         let is_sent_here = kind == Kind::Head && !plan.is_home;
+        if is_sent_here && group.order.returning.contains(bucket) {
+            return self.send_home(group, plan, waiting);
+        }
         if is_sent_here || !is_for_any_shard(group, waiting.tag.declines) {
             let Some(owner) = group.order.here.owner(strategy, bucket) else {
                 return is_sent_here && self.send_home(group, plan, waiting);
@@ -224,6 +235,7 @@ impl Shard {
             remotes.position(|remote| remote.report().is_home && remote.has_room_on_the_way());
         let home = home.filter(|_| !self.is_held(group, plan, waiting.tag.bucket, None, |_| false));
         if let Some(home) = home {
+            group.order.returning.insert(waiting.tag.bucket);
             self.send_to_remote(group, waiting, (home, Reason::Return));
         }
         home.is_some()

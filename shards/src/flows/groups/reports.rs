@@ -104,6 +104,7 @@ impl Shard {
             let asks = is_ordered || group.source == Some(remote.id());
             let demand = Demand {
                 arrived: remote.arrived(),
+                has_stragglers: remote.is_due_stragglers(),
                 ..if asks {
                     demand.clone()
                 } else {
@@ -261,10 +262,10 @@ impl Shard {
         }
         for remote in group.remotes.all() {
             remote.add_uncovered(&mut report.busy);
-            // new messages would overtake those that are on their way back
-            if !report.is_home && remote.report().is_home && remote.uncovered_len() > 0 {
-                credits.fill(0);
-            }
+        }
+        // new messages would overtake those that are on their way back
+        if !group.order.returning.is_empty() {
+            credits.fill(0);
         }
         Demand {
             credits,
