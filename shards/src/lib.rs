@@ -61,12 +61,12 @@ pub use config::{
 };
 #[doc(hidden)]
 pub use config::{Options, Overlapping};
-#[doc(hidden)]
-pub use groups::settings::{DeclaredGroup, GroupSettings};
 pub use limited::Limited;
 pub use limits::memory::RESIDENT_CODE_BYTES;
 pub use mqtt::sessions::NameHasher;
 pub use node::ban_table::{Ban, BanTarget};
+#[doc(hidden)]
+pub use node::group_settings::{DeclaredGroup, GroupSettings};
 #[doc(hidden)]
 pub use node::state::NodeState;
 /// The released name of what all shards of a node share.
@@ -87,6 +87,8 @@ pub use flows::observe::probing::*;
 pub use mqtt::problems::{Problem, ProblemKind};
 #[doc(hidden)]
 pub use observe::attempts::Attempts;
+#[doc(hidden)]
+pub use observe::group_figures::{GroupFigures, GroupName};
 #[doc(hidden)]
 pub use observe::group_report::{GroupPart, GroupSelection, MemberReport, SegmentReport};
 pub use observe::metrics::Clients;

@@ -6,6 +6,5 @@ pub(crate) mod group;
 pub(crate) mod remotes;
 pub(crate) mod report;
 pub(crate) mod segments;
-pub(crate) mod settings;
 pub(crate) mod table;
 pub(crate) mod transfer;

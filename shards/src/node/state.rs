@@ -9,11 +9,11 @@ use corqtt_codec::namespace;
 use corqtt_transport::websocket::ReverseProxies;
 
 use crate::config::{Config, Network, Options};
-use crate::groups::settings::{DeclaredGroup, GroupSettings};
 use crate::limited::Limited;
 use crate::node::admission::ConnectionLimits;
 use crate::node::ban_table::BanTable;
 use crate::node::flush_locks::FlushLocks;
+use crate::node::group_settings::{DeclaredGroup, GroupSettings};
 use crate::node::holders::Holders;
 use crate::node::log_rate::Lines;
 use crate::node::shares::Shares;

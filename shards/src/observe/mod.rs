@@ -4,6 +4,7 @@
 pub(crate) mod attempts;
 pub(crate) mod disconnects;
 pub(crate) mod feed;
+pub(crate) mod group_figures;
 pub(crate) mod group_report;
 mod idle_cuts;
 pub(crate) mod listing;

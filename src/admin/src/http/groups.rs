@@ -1,108 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The names of shared groups, and their figures on this node.
+//! Gets the figures of shared groups from this node's shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corqtt_codec::{TopicFilter, namespace};
-use corqtt_shards::{GroupPart, GroupSelection, Probe};
+use corqtt_shards::{GroupFigures, GroupPart, GroupSelection, Probe};
 use futures_util::future::try_join_all;
-use serde::{Deserialize, Serialize};
 
 use super::sources::Sources;
 use crate::shard_probes::NoReply;
 
-/// A group as its members and operators name it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GroupName {
-    pub(crate) group: String,
-    pub(crate) filter: String,
-    pub(crate) tenant: Option<String>,
-}
-
-impl GroupName {
-    pub(crate) fn of(qualified: &str) -> Self {
-        let own = namespace::of_subject(qualified);
-        let written = namespace::written(own, qualified);
-        let full = TopicFilter::trusted(&written);
-        Self {
-            group: full.group().unwrap_or_default().to_owned(),
-            filter: full.filter().to_owned(),
-            tenant: own.map(|own| namespace::tenant(own).to_owned()),
-        }
-    }
-}
-
-/// A part of a group: that of a shard, of a node, or of all nodes.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Figures {
-    /// These two hold for the whole cluster in each part.
-    pub(crate) is_persistent: bool,
-    pub(crate) is_online: bool,
-    /// The waiting messages, without the declined ones.
-    pub(crate) backlog: u64,
-    pub(crate) backlog_bytes: u64,
-    pub(crate) age_secs: u64,
-    /// For how long messages have waited without one being taken; `None` without a backlog.
-    pub(crate) idle_secs: Option<u64>,
-    pub(crate) declined: u64,
-    pub(crate) declined_age_secs: u64,
-    pub(crate) members: u64,
-    pub(crate) connected: u64,
-    pub(crate) held: u64,
-    pub(crate) done_per_sec: f64,
-}
-
-impl Figures {
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.is_persistent |= other.is_persistent;
-        self.is_online |= other.is_online;
-        self.backlog += other.backlog;
-        self.backlog_bytes += other.backlog_bytes;
-        self.age_secs = self.age_secs.max(other.age_secs);
-        // members take the oldest part first, so the others may rest while the group is busy
-        self.idle_secs = self.idle_secs.into_iter().chain(other.idle_secs).min();
-        self.declined += other.declined;
-        self.declined_age_secs = self.declined_age_secs.max(other.declined_age_secs);
-        self.members += other.members;
-        self.connected += other.connected;
-        self.held += other.held;
-        self.done_per_sec += other.done_per_sec;
-    }
-
-    pub(crate) fn add_part(&mut self, part: &GroupPart) {
-        self.add(&Self {
-            is_persistent: part.is_persistent,
-            is_online: part.is_online,
-            members: part.member_count,
-            connected: part.online_count,
-            held: part.held,
-            done_per_sec: part.done_per_sec,
-            ..Self::default()
-        });
-        for segment in part.segments.iter().filter(|segment| segment.messages > 0) {
-            let age_secs = segment.age_secs;
-            self.add(&match segment.is_declined {
-                true => Self {
-                    declined: segment.messages,
-                    declined_age_secs: age_secs,
-                    ..Self::default()
-                },
-                false => Self {
-                    backlog: segment.messages,
-                    backlog_bytes: segment.bytes,
-                    age_secs,
-                    idle_secs: Some(segment.taken_secs_ago.unwrap_or(age_secs).min(age_secs)),
-                    ..Self::default()
-                },
-            });
-        }
-    }
-}
-
 /// By qualified filter.
-pub(crate) type Groups = BTreeMap<Arc<str>, Figures>;
+pub(crate) type Groups = BTreeMap<Arc<str>, GroupFigures>;
 
 /// This node's figures of the selected groups.
 pub(crate) async fn figures(
@@ -137,37 +46,4 @@ pub(crate) async fn scan(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_group_is_named_as_its_members_write_it() {
-        let own = namespace::qualify(&namespace::of("acme", 7), "$share/g/jobs/#");
-        let across = namespace::qualify_across("$share/g/$tenants/acme/jobs").expect("a topic");
-        for (qualified, filter, tenant) in [
-            ("$share/g/jobs/#", "jobs/#", None),
-            (&own, "jobs/#", Some("acme")),
-            (&across, "$tenants/acme/jobs", None),
-        ] {
-            let name = GroupName::of(qualified);
-            assert_eq!((&*name.group, &*name.filter), ("g", filter));
-            assert_eq!(name.tenant.as_deref(), tenant);
-        }
-    }
-
-    #[test]
-    fn a_group_is_as_old_as_its_oldest_part_and_as_idle_as_its_busiest() {
-        let part = |age_secs, idle_secs| Figures {
-            age_secs,
-            idle_secs,
-            ..Figures::default()
-        };
-        let mut all = part(0, None);
-        all.add(&part(900, Some(1)));
-        all.add(&part(600, Some(600)));
-        assert_eq!((all.age_secs, all.idle_secs), (900, Some(1)));
-    }
 }

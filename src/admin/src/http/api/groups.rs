@@ -9,7 +9,7 @@ use axum::Json;
 use axum::response::{IntoResponse, Response};
 use corqtt_codec::TopicFilter;
 use corqtt_codec::namespace::{self, SHARE_PREFIX};
-use corqtt_shards::GroupSelection;
+use corqtt_shards::{GroupFigures, GroupName, GroupSelection};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
@@ -25,7 +25,7 @@ use super::paging::{Found, Page, Paging};
 use super::peers::list_headers;
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::Params;
-use crate::http::groups::{self, Figures, GroupName};
+use crate::http::groups;
 use crate::http::problems::Backlogs;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
@@ -63,7 +63,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    fn new(sources: &Sources, qualified: &str, figures: &Figures, declared: bool) -> Self {
+    fn new(sources: &Sources, qualified: &str, figures: &GroupFigures, declared: bool) -> Self {
         let name = GroupName::of(qualified);
         let settings = sources.settings.borrow();
         let shared = &settings["mqtt"]["shared"];
@@ -123,7 +123,7 @@ pub(super) async fn list(
     missing.extend(ranked.missing);
     missing.sort();
     missing.dedup();
-    let (declared, unknown) = (sources.api.declared_filters(), Figures::default());
+    let (declared, unknown) = (sources.api.declared_filters(), GroupFigures::default());
     let rows = Vec::from_iter(filters.iter().map(|filter| {
         let figures = all.get(filter).unwrap_or(&unknown);
         Group::new(&sources, filter, figures, declared.contains(filter))
@@ -149,9 +149,9 @@ pub(super) async fn backlogs(sources: &Arc<Sources>) -> Backlogs {
 async fn gather_figures(
     sources: &Arc<Sources>,
     filters: &[String],
-) -> (BTreeMap<String, Figures>, Vec<String>) {
+) -> (BTreeMap<String, GroupFigures>, Vec<String>) {
     let mut gathered = GROUP_FIGURES.gather(sources, &filters.to_vec()).await;
-    let mut all = BTreeMap::<String, Figures>::new();
+    let mut all = BTreeMap::<String, GroupFigures>::new();
     for (filter, part) in gathered.items() {
         all.entry(filter).or_default().add(&part);
     }
@@ -211,7 +211,7 @@ pub(super) async fn one(
     let request = (filter, paging.window_from_start()?);
     let mut gathered = GROUP_MEMBERS.gather(&sources, &request).await;
     let (parts, members): (Vec<_>, Vec<_>) = gathered.values().unzip();
-    let (mut figures, mut members) = (Figures::default(), Found::from_iter(members));
+    let (mut figures, mut members) = (GroupFigures::default(), Found::from_iter(members));
     parts.iter().for_each(|part| figures.add(part));
     keep_first(&mut members.items, request.1.take);
     paging.cut(&mut members.items);

@@ -2,16 +2,18 @@
 //! The metrics of this node's part of the shared groups.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use corqtt_shards::{GroupFigures, GroupName};
 
 use super::{Gauge, Page};
-use crate::http::groups::{Figures, GroupName, Groups};
 
 /// Bounds the series of groups that are not declared, since any client can make one. The API has the figures of all groups.
 const UNDECLARED_MAX: usize = 100;
 const FILTER_BYTES_MAX: usize = 1024;
 
-type Value = fn(&Figures) -> u64;
+type Value = fn(&GroupFigures) -> u64;
 
 #[rustfmt::skip]
 const VALUES: [(&str, &str, Value); 7] = [
@@ -24,7 +26,10 @@ const VALUES: [(&str, &str, Value); 7] = [
     ("corqtt_group_members_connected", "members that are connected to this node", |part| part.connected),
 ];
 
-pub(crate) fn text(mut groups: Groups, declared: &BTreeSet<String>) -> String {
+pub(crate) fn text(
+    mut groups: BTreeMap<Arc<str>, GroupFigures>,
+    declared: &BTreeSet<String>,
+) -> String {
     let mut page = Page(String::new());
     let mut shown = Vec::from_iter(declared.iter().map(|filter| {
         let figures = groups.remove(filter.as_str()).unwrap_or_default();

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use corqtt_shards::GroupSelection;
+use corqtt_shards::{GroupFigures, GroupName, GroupSelection};
 use tokio::time::timeout;
 
 use super::counted;
 use super::report::{Part, Report};
-use crate::http::groups::{self, Figures, GroupName, Groups};
+use crate::http::groups::{self, Groups};
 use crate::http::sources::Sources;
 
 /// Until then, an autoscaler or a deployment may be starting a member.
@@ -60,7 +60,7 @@ impl Backlogs {
     fn report_each(
         &self,
         to: &mut Report<'_>,
-        judge: impl Fn(&Figures, &str) -> Option<(bool, String)>,
+        judge: impl Fn(&GroupFigures, &str) -> Option<(bool, String)>,
     ) {
         let mut found = Vec::new();
         for (filter, part) in &self.groups {
@@ -91,7 +91,7 @@ impl Backlogs {
     }
 }
 
-fn is_stalled(part: &Figures) -> bool {
+fn is_stalled(part: &GroupFigures) -> bool {
     part.is_online && part.idle_secs >= Some(STALLED_SECS)
 }
 
@@ -143,12 +143,12 @@ mod tests {
     }
 
     fn backlogs(count: usize, is_online: bool, age_secs: u64, idle_secs: u64) -> Backlogs {
-        let part = Figures {
+        let part = GroupFigures {
             backlog: 9,
             is_online,
             age_secs,
             idle_secs: Some(idle_secs),
-            ..Figures::default()
+            ..GroupFigures::default()
         };
         let filters = (0..count).map(|number| format!("$share/g{number}/jobs"));
         Backlogs {

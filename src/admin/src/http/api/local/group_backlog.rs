@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use corqtt_session::TransferredMessage;
-use corqtt_shards::{GroupSelection, Probe, SegmentReport};
+use corqtt_shards::{GroupName, GroupSelection, Probe, SegmentReport};
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -147,7 +147,7 @@ async fn purge(sources: &Sources, filter: &str) -> Result<Purge, Failure> {
     let parts = try_join_all(purging).await?.into_iter();
     let purge: Purge = parts.map(Option::unwrap_or_default).sum();
     if purge.purged > 0 {
-        let name = groups::GroupName::of(filter);
+        let name = GroupName::of(filter);
         log::warn!(group = name.group, filter = name.filter, tenant = name.tenant, messages = purge.purged; "an operator has purged the backlog of a shared group");
     }
     Ok(purge)

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use corqtt_codec::{TopicFilter, namespace};
-use corqtt_shards::{GroupSelection, MemberReport};
+use corqtt_shards::{GroupFigures, GroupSelection, MemberReport};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -13,7 +13,7 @@ use super::membership::own_name;
 use crate::http::api::paging::{Found, Window};
 use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
-use crate::http::groups::{self, Figures};
+use crate::http::groups;
 use crate::http::sources::Sources;
 
 /// The first groups by their waiting messages on this node, with that number. The total counts those of all nodes.
@@ -21,11 +21,11 @@ pub(crate) const RANK_GROUPS: NodeRequest<Ranking, Found<(String, u64)>> =
     NodeRequest::scan("RankGroups", |sources, ranking| {
         Box::pin(rank(sources, ranking))
     });
-pub(crate) const GROUP_FIGURES: NodeRequest<Vec<String>, BTreeMap<String, Figures>> =
+pub(crate) const GROUP_FIGURES: NodeRequest<Vec<String>, BTreeMap<String, GroupFigures>> =
     NodeRequest::slow("GroupFigures", |sources, filters| {
         Box::pin(figures(sources, filters))
     });
-pub(crate) const GROUP_MEMBERS: NodeRequest<(String, Window), (Figures, Found<Member>)> =
+pub(crate) const GROUP_MEMBERS: NodeRequest<(String, Window), (GroupFigures, Found<Member>)> =
     NodeRequest::slow("GroupMembers", |sources, (filter, window)| {
         Box::pin(members(sources, filter, window))
     });
@@ -114,7 +114,7 @@ async fn rank(sources: &Sources, ranking: &Ranking) -> Result<Found<(String, u64
 async fn figures(
     sources: &Sources,
     filters: &[String],
-) -> Result<BTreeMap<String, Figures>, Failure> {
+) -> Result<BTreeMap<String, GroupFigures>, Failure> {
     let named = GroupSelection::Named(
         filters
             .iter()
@@ -131,9 +131,10 @@ async fn members(
     sources: &Sources,
     filter: &str,
     window: &Window,
-) -> Result<(Figures, Found<Member>), Failure> {
+) -> Result<(GroupFigures, Found<Member>), Failure> {
     let (node, search) = (own_name(sources), sources.scope.search(&window.search));
-    let (mut figures, mut found, mut scratch) = (Figures::default(), Found::NONE, String::new());
+    let (mut figures, mut found, mut scratch) =
+        (GroupFigures::default(), Found::NONE, String::new());
     let selection = GroupSelection::Members(filter.into());
     groups::scan(sources, &selection, |_, part| {
         figures.add_part(&part);
