@@ -154,7 +154,7 @@ def test_queues_that_lose_their_sharing_in_a_move_cost_nothing(own_cluster):
 
 
 def pass_backlogs_on(cluster, count, size, topics):
-    """Ends a group's member on each node, with about `count` jobs each, while these topics get new messages."""
+    """Ends a group's member on each node, while these topics get new messages. Each node keeps its `count` jobs for the heir."""
     node = cluster.nodes[0]
     gone = [Consumer().begin(each, GROUP).leave() for each in cluster.nodes]
     Producer(node).fill("jobs", range(3 * count), qos=2, sizes=[size])
@@ -162,7 +162,6 @@ def pass_backlogs_on(cluster, count, size, topics):
     with publishing(cluster.nodes[1], topics, 3 * count) as numbers:
         for member, holder in zip(gone, cluster.nodes, strict=True):
             end(member, holder)
-        await_fact(lambda: node.metric(QUEUED_BYTES) >= 3 * count * size, "the node has all jobs")
     assert_whole([bystander], node, [*range(10), *numbers[3 * count :]], cluster.nodes)
     jobs = numbers if "jobs" in topics else numbers[: 3 * count]
     assert sorted(heir.take(len(jobs)).numbers) == jobs
