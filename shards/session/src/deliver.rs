@@ -261,6 +261,7 @@ impl Session {
             retain: grant.retain,
             step: Step::Published,
             bucket: None,
+            is_transferred: false,
             seq,
             receipt: outgoing.receipt,
         };
@@ -595,6 +596,7 @@ impl Session {
             retain,
             step: Step::Published,
             bucket: None,
+            is_transferred: false,
             seq,
             receipt,
         };

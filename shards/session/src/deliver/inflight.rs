@@ -29,6 +29,8 @@ pub(crate) struct Flight {
     pub(super) step: Step,
     /// See [`Session::set_last_bucket`].
     pub(super) bucket: Option<u16>,
+    /// See [`Session::set_transferred`].
+    pub(super) is_transferred: bool,
     /// The message's sequence number in the session and in the store; 0 if a durable session does not store the message.
     pub(crate) seq: u64,
     pub(super) receipt: Receipt,
@@ -125,6 +127,7 @@ impl Flight {
             extra: delivery.into(),
             step: Step::PublishDue,
             bucket: None,
+            is_transferred: false,
             seq,
             receipt: Receipt::default(),
         }
@@ -245,6 +248,7 @@ impl Session {
                 Step::FirstDue
             },
             bucket: None,
+            is_transferred: false,
             seq: queued.seq,
             receipt: queued.receipt,
         };

@@ -143,6 +143,7 @@ impl Session {
             retain: grant.retain,
             step: Step::Committing,
             bucket: None,
+            is_transferred: false,
             seq: self.note_enqueued(outgoing, grant, QoS::ExactlyOnce),
             receipt: Receipt::default(),
         };

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use corqtt_codec::{MessageRef, QoS};
+use corqtt_codec::{MessageRef, PacketId, QoS};
 
 use super::paging::Paged;
 use super::{Delivered, Extra, Grant, Unsent, remaining_secs};
@@ -376,6 +376,43 @@ impl Session {
         if self.queue_bytes > 0 {
             self.queue.allowance_bytes = self.queue_bytes;
         }
+        for (_, flight) in self.outbound.iter_mut() {
+            flight.is_transferred = true;
+        }
+    }
+
+    /// The bytes in flight that [`Self::drop_oldest_flights`] can drop.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn droppable_flight_bytes(&self) -> usize {
+        self.droppable_flights().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Drops the oldest messages that an offline client has left unacknowledged, until `bytes` are free. Returns their bytes.
+    #[doc(hidden)]
+    pub fn drop_oldest_flights(&mut self, bytes: usize, drops: &mut Drops) -> usize {
+        let mut dropped = 0;
+        for (id, size) in Vec::from_iter(self.droppable_flights()) {
+            if dropped < bytes
+                && let Some(flight) = self.outbound.remove(id)
+            {
+                dropped += size;
+                self.inflight_bytes -= size;
+                self.note_unreceived(flight.seq, flight.receipt);
+                self.remove_from_window(flight.extra.group.as_ref());
+                drops.count(DropReason::QueueFullOldest);
+            }
+        }
+        dropped
+    }
+
+    /// A QoS 2 message has to stay, because its client may remember the packet id and ignore the next message with that id.
+    fn droppable_flights(&self) -> impl Iterator<Item = (PacketId, usize)> {
+        let flights = (!self.connected).then(|| self.outbound.iter());
+        let flights = flights.into_iter().flatten();
+        flights
+            .filter(|(_, flight)| flight.qos == QoS::AtLeastOnce && !flight.is_transferred)
+            .map(|(id, flight)| (id, flight.size()))
     }
 
     /// Drops the oldest message of the queue. Returns false if the head is empty.

@@ -25,7 +25,7 @@ impl Shard {
             let slot = &self.sessions[SessionSlot::new(index)];
             if slot.used && slot.session.is_paged() {
                 let name = self.queue_name(SessionSlot::new(index));
-                longest.offer(&name, slot.session.queue_bytes() as u64);
+                longest.offer(&name, slot.session.message_bytes() as u64);
             }
         }
         if end < self.sessions.slot_count() {

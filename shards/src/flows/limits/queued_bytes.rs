@@ -94,14 +94,18 @@ impl Shard {
                 }
                 return self.store_trimmed();
             };
-            let is_first = self.limits.session().queue_full == QueueFull::DropOldest
-                && self.is_over_quota(session);
+            let trims = self.limits.session().queue_full == QueueFull::DropOldest;
+            let is_first = trims && self.is_over_quota(session);
             let scan = self.limits.queue_scan_mut();
             let state = &mut self.sessions[session].session;
             if !state.is_paged() {
                 continue;
             }
-            let bytes = state.counted_bytes() as u64;
+            let in_flight = match trims {
+                true => state.droppable_flight_bytes(),
+                false => 0,
+            };
+            let bytes = (state.counted_bytes() + in_flight) as u64;
             let rank = bytes
                 + if is_first && bytes > 0 {
                     OVER_QUOTA_BYTES
@@ -130,9 +134,13 @@ impl Shard {
         };
         usage.begin_trimming(bytes);
         let state = &mut self.sessions[session].session;
-        let mean = (state.queue_bytes() / state.queue_len().max(1)) as u64;
+        let before = state.inflight_len();
+        let mean = (state.message_bytes() / (state.queue_len() + before).max(1)) as u64;
         let dropped = (bytes - bytes / (mean + ENTRY_BYTES) * ENTRY_BYTES).max(1);
-        state.drop_oldest_bytes(dropped as usize, self.metrics.session_drops_mut());
+        let drops = self.metrics.session_drops_mut();
+        let in_flight = state.drop_oldest_flights(dropped as usize, drops);
+        state.drop_oldest_bytes((dropped as usize).saturating_sub(in_flight), drops);
+        self.metrics.inflight_changed(before, state.inflight_len());
         self.count_session_drops(session, "");
         self.record_changes(session);
         self.ask_for_page(session);
