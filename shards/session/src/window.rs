@@ -134,7 +134,7 @@ impl Window {
     }
 
     /// How many messages the member may hold.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn size(&self, now_ms: u64) -> u32 {
         let recent = match now_ms < self.period_ends_ms {

@@ -110,8 +110,9 @@ impl Groups {
         self.last_transfer
     }
 
+    #[inline]
     pub(crate) fn is_declared(&self, filter: &str) -> bool {
-        self.declared.contains(filter)
+        !self.declared.is_empty() && self.declared.contains(filter)
     }
 
     #[inline]

@@ -547,6 +547,7 @@ impl Group {
     }
 
     /// Chooses a local member that is not in `except`: a connected one, or with `online` false a disconnected one.
+    #[inline(always)]
     fn member(
         &mut self,
         online: bool,
@@ -572,6 +573,27 @@ impl Group {
             Strategy::HashClient => reduce(scatter(!publisher.client_id_hash), members),
             Strategy::HashTopic => reduce(scatter(!stable(topic)), members),
         };
+        let chosen = match except.is_empty() {
+            true => base + first,
+            false => self.first_allowed((base, members), first, except)?,
+        };
+        self.sticky_member = chosen;
+        let member = self.members.at(chosen);
+        Some(Choice::Local {
+            client: member.client,
+            sub: member.sub.into(),
+            online,
+        })
+    }
+
+    /// The position of the next member from `first` on that is not in `except`, among the `members` from `base` on.
+    #[cold]
+    fn first_allowed(
+        &mut self,
+        (base, members): (u32, u32),
+        first: u32,
+        except: &[ClientKey],
+    ) -> Option<u32> {
         // At most `except.len()` members have to be skipped.
         let tries = members.min(
             u32::try_from(except.len())
@@ -588,18 +610,12 @@ impl Group {
                 }
             })
             .find(|at| !except.contains(&self.members.at(*at).client))?;
-        self.sticky_member = chosen;
-        let member = self.members.at(chosen);
         if chosen - base != first
             && matches!(self.strategy, Strategy::RoundRobin | Strategy::LocalFirst)
         {
             self.member_turn = chosen - base + 1;
         }
-        Some(Choice::Local {
-            client: member.client,
-            sub: member.sub.into(),
-            online,
-        })
+        Some(chosen)
     }
 }
 

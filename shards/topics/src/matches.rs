@@ -116,6 +116,7 @@ pub struct Matches {
     pub groups_left: Option<GroupsLeft>,
     /// The total length of the filters in `groups`, which may have to be sent to other shards.
     pub(crate) group_bytes: usize,
+    pub(crate) has_persistent_group: bool,
     /// The cost of the match: matching filters, groups, visited trie nodes, and probes of the route index. A cached look-up
     /// visits no nodes.
     pub looked_at: usize,
@@ -180,6 +181,14 @@ impl Matches {
         }
     }
 
+    /// Whether one of `groups` has a persistent member, on any shard or node.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn has_persistent_group(&self) -> bool {
+        self.has_persistent_group
+    }
+
     /// Whether one more group may choose a member in this step.
     #[inline]
     pub(crate) fn takes_group(&self, groups_max: usize) -> bool {
@@ -197,6 +206,7 @@ impl Matches {
         self.groups.clear();
         self.groups_left = None;
         self.group_bytes = 0;
+        self.has_persistent_group = false;
         self.looked_at = 0;
         self.ids.clear();
         self.gathered_ids.clear();

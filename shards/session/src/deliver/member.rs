@@ -16,7 +16,7 @@ use crate::{Limits, Now, Receipt, Session, Window};
 impl Session {
     /// How many messages of `group` can go in flight now, apart from the room in the connection's output. `fixed` replaces the
     /// size of the [`Window`].
-    #[inline]
+    #[inline(always)]
     pub fn room(
         &mut self,
         group: &Arc<str>,

@@ -44,11 +44,12 @@ impl Shard {
     }
 
     /// Takes a message for which routing has `chosen` a member of this shard. Returns false if it is for that member's own queue.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admit_to_group(
         &mut self,
         chosen: Member,
         filter: &Arc<str>,
+        may_be_persistent: bool,
         outgoing: &mut Outgoing<'_>,
         routed: &mut Routed,
     ) -> bool {
@@ -57,7 +58,10 @@ impl Shard {
         }
         let is_persistent = self.sessions[chosen.session].session.is_persistent()
             && chosen.acknowledges()
-            || self.is_group_persistent(filter);
+            || match may_be_persistent {
+                true => self.is_group_persistent(filter),
+                false => self.groups.is_declared(filter),
+            };
         if !self.keeps_backlog(is_persistent) {
             return false;
         }
@@ -69,7 +73,7 @@ impl Shard {
     }
 
     /// Gives a message to the `chosen` member or another, if nothing waits and that member has room.
-    #[inline]
+    #[inline(always)]
     fn deliver_at_once(
         &mut self,
         chosen: Option<Member>,

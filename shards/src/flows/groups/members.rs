@@ -20,7 +20,7 @@ const MEMBERS_PER_WORK: u32 = 8;
 
 impl Shard {
     /// How many messages of the group the member can be sent now.
-    #[inline]
+    #[inline(always)]
     pub(super) fn room_of(&mut self, member: Member, filter: &Arc<str>) -> usize {
         let (session, limits) = (member.session, self.limits.session());
         let entry = &mut self.sessions[session];
@@ -56,11 +56,13 @@ impl Shard {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn may_read(&self, session: SessionSlot, topic: &str) -> bool {
-        if !self.access.judges_deliveries(session) {
-            return true;
-        }
+        !self.access.judges_deliveries(session) || self.rules_allow(session, topic)
+    }
+
+    #[inline(never)]
+    fn rules_allow(&self, session: SessionSlot, topic: &str) -> bool {
         let Rules::Acl(acl) = self.access.rules(session) else {
             return true;
         };
@@ -68,13 +70,13 @@ impl Shard {
         judge_read(acl, topic, names, self.limits.options()).allowed
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn member_takes(&mut self, member: Member, filter: &Arc<str>, topic: &str) -> bool {
         self.room_of(member, filter) > 0 && self.may_read(member.session, topic)
     }
 
     /// Puts a message in flight to a member that has room.
-    #[inline]
+    #[inline(always)]
     pub(super) fn hand_to_member(
         &mut self,
         member: Member,

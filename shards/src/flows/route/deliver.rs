@@ -96,12 +96,14 @@ impl Shard {
         }
     }
 
-    /// Takes a message of the shared group `filter`, for which routing has chosen a member of this shard.
+    /// Takes a message of the shared group `filter`, for which routing has chosen a member of this shard. Without
+    /// `may_be_persistent`, routing has found no persistent member, which spares a look-up.
+    #[inline(always)]
     pub(super) fn deliver_to_member(
         &mut self,
-        client: ClientKey,
-        subscription: Subscription,
+        (client, subscription): (ClientKey, Subscription),
         filter: &Arc<str>,
+        may_be_persistent: bool,
         outgoing: &mut Outgoing<'_>,
         routed: &mut Routed,
     ) {
@@ -109,12 +111,13 @@ impl Shard {
             session: SessionSlot::of(client),
             subscription,
         };
-        if !self.admit_to_group(member, filter, outgoing, routed) {
+        if !self.admit_to_group(member, filter, may_be_persistent, outgoing, routed) {
             self.deliver_to_own_queue(member, filter, outgoing, routed);
         }
     }
 
     /// Gives a message of the shared group `filter` to a member, whether or not that has room.
+    #[inline(always)]
     pub(crate) fn deliver_to_own_queue(
         &mut self,
         member: Member,

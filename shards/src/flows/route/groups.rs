@@ -154,7 +154,7 @@ impl Shard {
             Some(Choice::Local { client, sub, .. }) => {
                 let view = self.router.topics().group(full_filter);
                 let filter = view.map_or_else(|| full_filter.into(), |view| view.filter().clone());
-                self.deliver_to_member(client, sub, &filter, outgoing, routed);
+                self.deliver_to_member((client, sub), &filter, true, outgoing, routed);
                 true
             }
             Some(Choice::Shard {

@@ -237,7 +237,7 @@ impl Shard {
         }
         let mut elsewhere = SmallVec::<[&str; 2]>::new();
         for group in &matches.groups {
-            match self.route_to_group(group, outgoing, publisher, routed) {
+            match self.route_to_group(group, matches, outgoing, publisher, routed) {
                 GroupRoute::Done => {}
                 GroupRoute::Diverted => elsewhere.push(&*group.filter),
                 GroupRoute::Stream(shard) => shards.insert(shard),
@@ -302,6 +302,7 @@ impl Shard {
     fn route_to_group(
         &mut self,
         group: &GroupHit,
+        matches: &Matches,
         outgoing: &mut Outgoing<'_>,
         publisher: Publisher,
         routed: &mut Routed,
@@ -313,7 +314,14 @@ impl Shard {
             Choice::Shard { shard, .. } => shard,
             Choice::Local { client, sub, .. } => {
                 if !self.has_ended(client) {
-                    self.deliver_to_member(client, sub, &group.filter, outgoing, routed);
+                    let may_be_persistent = matches.has_persistent_group();
+                    self.deliver_to_member(
+                        (client, sub),
+                        &group.filter,
+                        may_be_persistent,
+                        outgoing,
+                        routed,
+                    );
                 }
                 return GroupRoute::Done;
             }

@@ -75,6 +75,7 @@ impl Partition {
         if let Some(choice) = choice {
             let filter = group.full.clone();
             out.group_bytes += filter.len();
+            out.has_persistent_group |= group.is_persistent();
             out.groups.push(GroupHit { choice, filter });
         }
         group.next
