@@ -87,6 +87,25 @@ def test_a_home_s_disk_outlasts_a_flood(spawn, tmp_path, store):
         broker.stop()
 
 
+def test_what_a_gone_client_left_unacknowledged_is_trimmed_before_a_short_queue(spawn, tmp_path):
+    limit, size, count = 1 << 20, 20_000, 20
+    broker = spawn(arguments=store_flags("fjall", tmp_path / "store"), conf=f"mqtt: {{limits: {{queued-bytes: {limit}}}}}")
+    patient = sleeper(broker, "letter")
+    publish_all(broker, ["letter"] * 10, 1000, 10)
+    for number in range(3):
+        wire = resumed(broker, V5, sleeper(broker, f"command/{number}"))
+        publish_all(broker, [f"command/{number}"] * count, size, 10)
+        for _ in range(count):
+            wire.expect_message(acknowledge=False)
+        wire.close()
+        eventually(lambda: broker.metric("clients_connected"), lambda open_now: open_now == 0, "the client is gone")
+
+    eventually(lambda: broker.metric("corqtt_store_queued_bytes") <= limit, bool, "it is trimmed")
+    eventually(lambda: broker.metric("corqtt_messages_dropped_total"), bool, "the drops are counted")
+    wire = resumed(broker, V5, patient)
+    assert [int(wire.expect_message().payload[:8]) for _ in range(10)] == list(range(10))
+
+
 # A size just above a power of two takes the most room in redb.
 FLOODS = [
     (LEAST, 16_400, 25),
