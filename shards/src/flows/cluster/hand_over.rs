@@ -216,6 +216,7 @@ impl Shard {
     }
 
     fn copy(&mut self, session: SessionSlot, cut: u64, is_whole: bool) -> Reply {
+        self.close_borrowers(session);
         let slot = &self.sessions[session];
         let (state, member) = (&slot.session, self.former_owner(session));
 

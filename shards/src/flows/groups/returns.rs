@@ -60,6 +60,27 @@ impl Shard {
         }
     }
 
+    /// At shutdown, closes the clean members that hold messages of a segment which has to move. The segment waits for those
+    /// messages, and a long job would outlast the drain.
+    pub(crate) fn close_borrowers(&mut self, segment: SessionSlot) {
+        let has_lent = self.lifecycle.is_draining() && self.groups.lent_count(segment) > 0;
+        let filter = self.groups.filter_of(segment).filter(|_| has_lent);
+        let Some(group) = filter.and_then(|filter| self.groups.get(filter)) else {
+            return;
+        };
+        let borrowers = group.members.holders().filter(|session| {
+            self.holds_messages(*session, &group.filter)
+                && !self.sessions[*session].session.is_durable()
+        });
+        for session in Vec::from_iter(borrowers) {
+            let slot = self.sessions[session].connection;
+            if self.connections.get(slot).is_some_and(|open| !open.closing) {
+                let close = self.departure_close(slot);
+                self.connections.close_soon(slot, close);
+            }
+        }
+    }
+
     fn return_from(&mut self, session: SessionSlot, group: &mut Group, strategy: Strategy) {
         let state = &mut self.sessions[session].session;
         let before = state.inflight_len();
