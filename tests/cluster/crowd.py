@@ -91,6 +91,9 @@ class Crowd(contextlib.AbstractContextManager):
         with contextlib.suppress(ConnectionError):
             if socket.recv(1 << 16):
                 return
+        self.close_abandoned(socket)
+
+    def close_abandoned(self, socket):
         self.selector.unregister(socket)
         del self.abandoned[socket]
         socket.close()

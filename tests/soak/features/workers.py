@@ -33,10 +33,15 @@ class Workers(Feature):
             self._present.append(worker)
 
     def _dismiss(self):
+        crowd = self.soak.crowd
         while self._present:
             worker = self._present.pop()
+            # no later connection has taken over from the one that it has left open, so the cluster has no cause to close that
+            if not worker.is_live:
+                for socket in [socket for socket, (name, _) in crowd.abandoned.items() if name == worker.name]:
+                    crowd.close_abandoned(socket)
             worker.go_away()
-            self.soak.crowd.clients.remove(worker)
+            crowd.clients.remove(worker)
 
     def tick(self, now):
         if self._changes_at is not None:
