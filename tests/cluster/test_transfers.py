@@ -211,19 +211,19 @@ def test_a_queue_that_the_disk_has_no_room_for_stays_and_the_others_are_adopted(
 
     with small_disks(tmp_path, range(3), store="fjall", cluster=dict(HASTY), mqtt={"limits": {"queued-bytes": 0}}) as cluster:
         *survivors, dead = cluster.nodes
-        short, long = backlog(dead, "short", 20, 50_000), backlog(dead, "long", 800, 50_000)
+        short, long = backlog(dead, "short", 20, 50_000), backlog(dead, "long", 1800, 50_000)
         bystander = Consumer().begin(survivors[0], "other").leave()
         cluster.await_copies()
         fillers = [cluster.directory / str(place) / "store" / "filler" for place in range(2)]
         for filler in fillers:
             with filler.open("wb") as file:
-                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(filler.parent).free - (95 << 20))
+                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(filler.parent).free - (135 << 20))
         with publishing(survivors[0], ["other"], 0) as others:
             dead.kill()
             await_fact(is_reported, "status names the lack of room")
             assert short.resume(survivors[1]).drain(survivors[1]) == list(range(20))
         assert bystander.resume(survivors[0]).drain(survivors[0]) == others
-        with publishing(survivors[0], ["long"], 800) as numbers:
+        with publishing(survivors[0], ["long"], 1800) as numbers:
             for filler in fillers:
                 filler.unlink()
             await_adoption(cluster, 2)
