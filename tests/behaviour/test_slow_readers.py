@@ -57,6 +57,13 @@ def numbers(reader):
     return found
 
 
+def await_counted(broker, received):
+    """Metrics are up to 100 ms old, which is longer than a burst can take."""
+    deadline = Deadline("the metrics include the burst")
+    while broker.metric("corqtt_messages_received_total") < received:
+        deadline.pause()
+
+
 def dropped(broker, reasons="out-buffer|writes-pending"):
     series = rf'^corqtt_messages_dropped_total{{[^}}]*reason="(?:{reasons})"}} (\d+)$'
     return sum(map(int, re.findall(series, broker.metrics_page(), re.MULTILINE)))
@@ -120,6 +127,7 @@ def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards
     burst(publisher, "small", 250)
     for _ in range(10):
         burst(publisher, "large", 200)
+    await_counted(broker, 251 + 2010)
     assert broker.metric("corqtt_held_bytes") < 70 << 20
     assert numbers(small) == list(range(250))
     lost = dropped(broker)
@@ -186,6 +194,7 @@ def test_what_waits_for_a_reader_that_leaves_is_counted_and_freed(spawn, join):
     broker = spawn(shards=1)
     reader = join(broker, "t")
     burst(join(for_publishers(broker)), "t", 600)
+    await_counted(broker, 601)
     reader.reset()
     deadline = Deadline("the memory is free")
     while broker.metric("corqtt_held_bytes") > 1 << 20:
