@@ -104,8 +104,8 @@ def test_a_killed_nodes_share_is_counted_when_the_group_has_no_member_left(own_c
 @pytest.mark.doubles
 @pytest.mark.parametrize("returns", [True, full(False)], ids=["restarted", "adopted"])
 def test_a_groups_message_between_shards_goes_to_another_node_if_a_crash_leaves_no_member(own_cluster, returns):
-    # with `reject`, a message for clean members has an intent record too
-    settings = {"shards": 2, "mqtt": {"limits": {"queue-full": "reject"}}}
+    # with `reject`, a message for clean members has an intent record too; the live member acknowledges nothing
+    settings = {"shards": 2, "mqtt": {"limits": {"queue-full": "reject"}, "shared": {"windows": {"workers": len(JOBS)}}}}
     cluster, topic, name = own_cluster(**settings), unique("jobs/"), unique("p")
     cluster.nodes[2].stop()
     cluster.nodes[2] = cluster.spawn(2, env={"CORQTT_CRASH_AT": "forward:1"})
