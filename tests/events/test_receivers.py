@@ -24,6 +24,15 @@ from harness.wire import publish
 from kafka.bridge import publish_numbered
 
 FORMAT_1 = Path(__file__).parent / "lists-format-1"
+WRONG_SECRET = SECRET[:10] + "AAAA" + SECRET[14:]
+
+
+def verify(request):
+    try:
+        Webhook(SECRET).verify(request.body, request.headers)
+    except WebhookVerificationError:
+        return 400
+    return 200
 
 
 def fails_for(client_id, status):
@@ -32,15 +41,8 @@ def fails_for(client_id, status):
 
 @pytest.mark.parametrize(("batch", "seconds"), [(50, 1), pytest.param(1, 8, marks=pytest.mark.full)])
 def test_a_wrong_secret_loses_nothing(start, client, receiver, tmp_path, batch, seconds):
-    def verify(request):
-        try:
-            Webhook(SECRET).verify(request.body, request.headers)
-        except WebhookVerificationError:
-            return 400
-        return 200
-
     receiver.answer, secret = verify, tmp_path / "secret"
-    secret.write_text(SECRET[:10] + "AAAA" + SECRET[14:])
+    secret.write_text(WRONG_SECRET)
     broker, end = start(receiver.webhook(events=PUBLISHES, batch=batch, secret_file=str(secret))), time.monotonic() + seconds
     for name in "abcd":
         publish_numbered(client(broker, name), "t", range(250))
@@ -50,6 +52,22 @@ def test_a_wrong_secret_loses_nothing(start, client, receiver, tmp_path, batch, 
     broker.reload()
     assert numbers(receiver.await_events(1000)) == {name: list(range(250)) for name in "abcd"}
     await_green(broker)
+
+
+def test_a_secret_that_is_corrected_during_a_probe_loses_nothing(start, client, receiver, tmp_path):
+    def verify_and_correct(request):
+        status = verify(request)
+        if status == 400 and numbers(request.events)["a"] == [1]:
+            secret.write_text(SECRET)
+            broker.reload()
+            broker.await_lines(lambda lines: any("webhooks and topics read again" in line for line in lines), "the secret is read")
+        return status
+
+    receiver.answer, secret = verify_and_correct, tmp_path / "secret"
+    secret.write_text(WRONG_SECRET)
+    broker = start(receiver.webhook(events=PUBLISHES, batch=1, secret_file=str(secret)))
+    publish_numbered(client(broker, "a"), "t", range(5))
+    assert numbers(receiver.await_events(5)) == {"a": list(range(5))}
 
 
 @pytest.mark.parametrize("batch", [pytest.param(1, marks=pytest.mark.full), 50])

@@ -3,6 +3,7 @@
 //!
 //! A rejection counts against an event only if the receiver takes other events at the same time. Either another request
 //! succeeds between two rejections of the event, or a probe does: the events behind it, sent right after its rejection.
+//! A probe has the settings of that rejection, so a corrected secret does not look like a receiver that picks its events.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -24,7 +25,7 @@ use crate::dead_letters::{Content, DeadLetter, DeadLetters, OTHER_TENANT};
 const FOR_GOOD: Duration = Duration::from_secs(1 << 30);
 /// How many events the first probe tries. Each probe without a success doubles that.
 const PROBE_EVENTS_MIN: usize = 4;
-/// If the settings are corrected amid a probe, good events become dead letters. Probes that fail therefore take at most this
+/// If the receiver is corrected amid a probe, good events become dead letters. Probes that fail therefore take at most this
 /// part of the time.
 const PROBE_TIME_PART: u32 = 200;
 /// An event is tried this many times before a probe, unless there was a verdict within [`VERDICT_RECENT`].
@@ -69,6 +70,10 @@ impl<'a> Courier<'a> {
         self.endpoints.borrow().borrow().clone()
     }
 
+    fn is_current(&self, endpoint: &Arc<Endpoint>) -> bool {
+        Arc::ptr_eq(endpoint, &self.endpoint())
+    }
+
     pub(super) const fn health(&self) -> &Health {
         self.health
     }
@@ -100,12 +105,15 @@ impl<'a> Courier<'a> {
                 continue;
             }
             let (accepted, was_stopping) = (self.accepted(), self.reader.is_stopping());
-            let (count, Err(failure)) = self.post(group, 0, count_max).await else {
+            let (count, Err(failure)) = self.post(&endpoint, group, 0, count_max).await else {
                 if group.failing.take().is_some() {
                     count_max = usize::MAX;
                 }
                 continue;
             };
+            if !self.is_current(&endpoint) {
+                continue;
+            }
             let answer = failure.answer();
             if judge(answer, count, false) == Verdict::Split {
                 count_max = count.div_ceil(2);
@@ -114,7 +122,8 @@ impl<'a> Courier<'a> {
             let failing = self.failed(group, failure, was_stopping);
             let (mut reasons, attempts) = (vec![failing.last.to_string()], failing.count);
             let takes_others = accepted > failing.accepted
-                || answer == Answer::Refused && self.probe(group, attempts, &mut reasons).await;
+                || answer == Answer::Refused
+                    && self.probe(&endpoint, group, attempts, &mut reasons).await;
             if judge(answer, count, takes_others) == Verdict::Wait {
                 return;
             }
@@ -161,20 +170,20 @@ impl<'a> Courier<'a> {
     }
 
     /// One request, with up to `count_max` events from the index `first` on. Returns their number. A success removes them.
+    /// Nothing is sent if `endpoint` has been replaced.
     async fn post(
         &self,
+        endpoint: &Arc<Endpoint>,
         group: &mut Group,
         first: usize,
         count_max: usize,
     ) -> (usize, Result<(), Failure>) {
         let permits = self.permits.borrow().clone();
         let _permit = permits.acquire().await;
-        let endpoint = self.endpoint();
         let (batch, selection) = (endpoint.settings().batch, &endpoint.settings().selection);
         let items = group.items.range(first..).take(count_max.min(batch));
         let selected = items.take_while(|item| item.is_selected(selection)).count();
-        if selected == 0 {
-            // the settings have just changed, and the next attempt sets the event aside
+        if selected == 0 || !self.is_current(endpoint) {
             return (0, Err(Failure::Closed));
         }
         let (count, id, body) = request(group.items.range(first..).take(selected), batch);
@@ -189,7 +198,7 @@ impl<'a> Courier<'a> {
             .retried
             .fetch_add(count as u64, Relaxed);
         let delay = match failure {
-            _ if !Arc::ptr_eq(&endpoint, &self.endpoint()) => None,
+            _ if !self.is_current(endpoint) => None,
             _ if failure.is_gone() => Some(FOR_GOOD),
             Failure::Status { retry_after, .. } => retry_after,
             _ => None,
@@ -227,7 +236,13 @@ impl<'a> Courier<'a> {
     }
 
     /// Whether an event behind the first is accepted. Those in between are rejected too, and add their `reasons`.
-    async fn probe(&self, group: &mut Group, attempts: u32, reasons: &mut Vec<String>) -> bool {
+    async fn probe(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        group: &mut Group,
+        attempts: u32,
+        reasons: &mut Vec<String>,
+    ) -> bool {
         let ((due_at, events), began) = (self.next_probe.get(), Instant::now());
         let is_likely = self
             .verdict_at
@@ -242,7 +257,7 @@ impl<'a> Courier<'a> {
             if Instant::now() < self.not_before() {
                 break;
             }
-            match self.post(group, at, 1).await.1 {
+            match self.post(endpoint, group, at, 1).await.1 {
                 Ok(()) => {
                     self.next_probe.set((began, PROBE_EVENTS_MIN));
                     return true;
