@@ -106,6 +106,19 @@ def test_what_a_gone_client_left_unacknowledged_is_trimmed_before_a_short_queue(
     assert [int(wire.expect_message().payload[:8]) for _ in range(10)] == list(range(10))
 
 
+def test_queues_of_one_message_are_trimmed_by_what_exceeds_the_limit(spawn, tmp_path):
+    limit, size, count = 1 << 20, 100_000, 30
+    conf = f"mqtt: {{limits: {{queued-bytes: {limit}}}}}"
+    broker = spawn(arguments=store_flags("fjall", tmp_path / "store"), conf=conf, shards=2)
+    topics = [f"firmware/{number}" for number in range(count)]
+    for topic in topics:
+        sleeper(broker, topic)
+    publish_all(broker, topics, size, 1)
+    eventually(lambda: broker.metric("corqtt_store_queued_bytes") <= limit, bool, "they are trimmed")
+    # each shard drops whole messages
+    assert broker.metric("corqtt_store_queued_bytes") > limit - 3 * size
+
+
 # A size just above a power of two takes the most room in redb.
 FLOODS = [
     (LEAST, 16_400, 25),

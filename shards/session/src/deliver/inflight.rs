@@ -413,9 +413,7 @@ impl Session {
             let settled = self.handle_pubrec(id, ReasonCode::SUCCESS, out, drops);
             debug_assert!(settled.is_ok(), "a QoS 2 message that is in flight");
         } else {
-            self.inflight_bytes -= message.size();
-            self.outbound.remove(id);
-            self.remove_from_window(extra.group.as_ref());
+            self.withdraw_flight(id);
             self.note_dequeued(seq);
         }
         Some(false)

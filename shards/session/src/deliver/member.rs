@@ -183,12 +183,10 @@ impl Session {
         let ids = Vec::from_iter(flights.filter_map(|(id, flight)| goes(flight).then_some(id)));
         let mut returned = Vec::with_capacity(ids.len());
         for id in &ids {
-            let Some(flight) = self.outbound.remove(*id) else {
+            let Some(flight) = self.withdraw_flight(*id) else {
                 continue;
             };
-            self.inflight_bytes -= flight.size();
             self.note_dequeued(flight.seq);
-            self.remove_from_window(flight.extra.group.as_ref());
             returned.extend(flight.into_unsent());
         }
         if self.durable {
@@ -227,9 +225,13 @@ impl Session {
         }
     }
 
-    pub(super) fn remove_from_window(&mut self, group: Option<&Arc<str>>) {
-        if let Some((group, memberships)) = group.zip(self.memberships.as_mut()) {
+    /// Takes a message out of flight that this connection has not been sent.
+    pub(super) fn withdraw_flight(&mut self, id: PacketId) -> Option<Flight> {
+        let flight = self.outbound.remove(id)?;
+        self.inflight_bytes -= flight.size();
+        if let (Some(group), Some(memberships)) = (&flight.extra.group, &mut self.memberships) {
             memberships.window_mut(group).handle_removed();
         }
+        Some(flight)
     }
 }

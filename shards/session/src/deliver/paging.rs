@@ -344,7 +344,7 @@ impl Session {
     pub fn restore_range(&mut self, range: StoredRange, is_committed: bool) {
         self.next_seq = self.next_seq.max(range.last + 1);
         if range.allowance_bytes > 0 {
-            self.queue.allowance_bytes = range.allowance_bytes as usize;
+            self.restore_allowance(range.allowance_bytes as usize);
         }
         if range.messages > 0 {
             self.queue_bytes += range.bytes as usize;
@@ -521,7 +521,7 @@ impl Session {
         };
         self.queue.head.append(&mut paged.tail);
         self.queue_bytes = self.queue.head.iter().map(Queued::size).sum();
-        self.queue.overdue = paged.overdue;
+        (self.queue.overdue, self.queue.excess_bytes) = (paged.overdue, paged.excess_bytes);
         paged.range.messages
     }
 
@@ -529,7 +529,7 @@ impl Session {
     pub fn drop_overdue(&mut self, limits: &Limits, drops: &mut Drops, now: Now) {
         self.drop_expired(usize::MAX, drops, now);
         let mut due = std::mem::take(&mut self.queue.overdue);
-        let mut excess_bytes = 0;
+        let mut excess_bytes = std::mem::take(&mut self.queue.excess_bytes);
         if let Some(paged) = self.paged_mut() {
             due.add(std::mem::take(&mut paged.overdue));
             excess_bytes = std::mem::take(&mut paged.excess_bytes);

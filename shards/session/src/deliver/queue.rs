@@ -32,6 +32,7 @@ pub(crate) struct Queue {
     pub(crate) lent_upto: u64,
     /// What was still due when the stored range's last page came.
     pub(super) overdue: Amount,
+    pub(super) excess_bytes: usize,
     /// See [`Session::counted_bytes`]. It is lowered to the queue's size only when the queue grows again.
     pub(super) allowance_bytes: usize,
     /// See [`Session::gaps`].
@@ -46,6 +47,7 @@ impl Empty for Queue {
         paged: None,
         lent_upto: 0,
         overdue: Amount::NONE,
+        excess_bytes: 0,
         allowance_bytes: 0,
         gaps: 0,
         is_served: false,
@@ -381,6 +383,16 @@ impl Session {
         }
     }
 
+    /// Restores the allowance of all messages. Those in flight are the oldest, and get their part first.
+    pub(super) fn restore_allowance(&mut self, mut bytes: usize) {
+        for (_, flight) in self.outbound.iter_mut() {
+            // the stored allowance is rounded
+            flight.is_transferred = 2 * bytes > flight.size();
+            bytes = bytes.saturating_sub(flight.size());
+        }
+        self.queue.allowance_bytes = bytes;
+    }
+
     /// The bytes in flight that [`Self::drop_oldest_flights`] can drop.
     #[doc(hidden)]
     #[must_use]
@@ -394,12 +406,10 @@ impl Session {
         let mut dropped = 0;
         for (id, size) in Vec::from_iter(self.droppable_flights()) {
             if dropped < bytes
-                && let Some(flight) = self.outbound.remove(id)
+                && let Some(flight) = self.withdraw_flight(id)
             {
                 dropped += size;
-                self.inflight_bytes -= size;
                 self.note_unreceived(flight.seq, flight.receipt);
-                self.remove_from_window(flight.extra.group.as_ref());
                 drops.count(DropReason::QueueFullOldest);
             }
         }

@@ -315,3 +315,33 @@ fn no_page_brings_back_a_message_that_a_scan_has_dropped() {
     stored.bench.session.cancel_page();
     assert_eq!(stored.send_all(), b"3567");
 }
+
+#[test]
+fn a_queue_that_fits_one_page_is_trimmed_too() {
+    let mut stored = Stored::offline();
+    stored.enqueue(b"12", None);
+    let bench = &mut stored.bench;
+    bench.session.page_all_out(0);
+    bench.session.drop_oldest_bytes(1, &mut bench.drops);
+    let wanted = stored.ask().expect("the oldest message is in the store");
+    stored.page_in(wanted);
+    assert_eq!(stored.in_memory(), b"2");
+    assert_eq!(stored.bench.drops.total(), 1);
+}
+
+#[test]
+fn a_restored_allowance_covers_the_messages_in_flight_first() {
+    let mut stored = Stored::connected();
+    stored.enqueue(b"12", None);
+    assert_eq!(stored.bench.pump(), 2);
+    stored.bench.close();
+    stored.enqueue(b"3", None);
+    let session = &mut stored.bench.session;
+    let range = crate::StoredRange {
+        allowance_bytes: 2,
+        ..Default::default()
+    };
+    session.restore_range(range, true);
+    assert_eq!(session.droppable_flight_bytes(), 2);
+    assert_eq!(session.counted_bytes(), 2);
+}

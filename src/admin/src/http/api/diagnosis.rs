@@ -197,7 +197,7 @@ impl Case<'_> {
             (Some(client), _) if client.online => {}
             (Some(client), _) => findings.add(Warning, "offline", format!("Offline, with {}.", counted(client.queue, "queued message"))),
             (None, Some(node)) if self.missing_nodes.contains(node) => {
-                let text = format!("Its session is on {node}, which is down or does not answer. The session waits until that node returns, or another node adopts its store.");
+                let text = format!("Its session is on {node}, which is down or does not answer. The session waits until that node returns, or another node adopts its store. If that takes long, corqtt ctl status says why.");
                 return findings.add(Error, "holder-down", text);
             }
             (None, Some(node)) => findings.add(Warning, "moving", format!("The cluster lists its session on {node}, where it is just starting, moving or ending.")),
