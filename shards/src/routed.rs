@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::ReasonCode;
+use corqtt_codec::{Message, ReasonCode};
 use corqtt_port::ConnectionKey;
 use corqtt_port::routes::{Label, Serial};
 use corqtt_port::store::IntentRecord;
@@ -74,6 +74,8 @@ pub(crate) struct Destination<'a> {
     pub(crate) waits: bool,
     /// The message's timestamp as a retained message.
     pub(crate) retained: Option<Stamp>,
+    /// The message, if it is in an `Arc` already, which spares an outbox a copy.
+    pub(crate) shared: Option<&'a Arc<Message>>,
 }
 
 impl Destination<'_> {
@@ -85,6 +87,7 @@ impl Destination<'_> {
             groups: &[],
             waits: false,
             retained: None,
+            shared: None,
         }
     }
 

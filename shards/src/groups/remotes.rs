@@ -14,7 +14,8 @@ use super::transfer::{Address, Transfer};
 
 /// A shard that has sent no report for this long is forgotten, and so is a transfer that no report has covered.
 const VALID_MS: u64 = 3000;
-/// The most bytes on their way to one shard, apart from the last message.
+/// The most messages on their way to one shard, and their bytes apart from the last one. More would only wait in an outbox.
+const UNCOVERED_MESSAGES_MAX: usize = 4096;
 const UNCOVERED_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
@@ -89,12 +90,12 @@ impl Remote {
         self.report.is_home && (!self.uncovered.is_empty() || self.demand.has_stragglers)
     }
 
-    pub(crate) const fn has_room_on_the_way(&self) -> bool {
-        self.uncovered_bytes < UNCOVERED_BYTES_MAX
+    pub(crate) fn has_room_on_the_way(&self) -> bool {
+        self.uncovered.len() < UNCOVERED_MESSAGES_MAX && self.uncovered_bytes < UNCOVERED_BYTES_MAX
     }
 
     /// Whether it wants a message now or, if this shard `gives_ahead`, soon.
-    pub(crate) const fn wants(&self, gives_ahead: bool) -> bool {
+    pub(crate) fn wants(&self, gives_ahead: bool) -> bool {
         self.has_room_on_the_way() && (self.demand.now > 0 || gives_ahead && self.demand.ahead > 0)
     }
 

@@ -33,6 +33,8 @@ struct Entry {
     /// `None` while a flow has taken it.
     group: Option<Box<Group>>,
     is_due: bool,
+    /// Nothing waits and no other shard takes part, so the members' room is of no interest.
+    is_at_rest: bool,
     /// Its time in `timers`.
     wake_ms: Option<u64>,
 }
@@ -55,6 +57,8 @@ pub(crate) struct Groups {
     id: u64,
     last_transfer: u64,
     entries: BTreeMap<Arc<str>, Entry>,
+    /// The number of entries that are not at rest.
+    active: usize,
     due: VecDeque<Arc<str>>,
     timers: BTreeSet<(u64, Arc<str>)>,
     /// The filters of groups whose routes have changed.
@@ -76,6 +80,7 @@ impl Groups {
             id: random,
             last_transfer: random >> (u64::BITS - FIRST_NUMBER_BITS),
             entries: BTreeMap::new(),
+            active: 0,
             due: VecDeque::new(),
             timers: BTreeSet::new(),
             changed: BTreeSet::new(),
@@ -135,14 +140,17 @@ impl Groups {
         }
         let waking = self.entries.values().filter_map(|entry| entry.wake_ms);
         assert_eq!(waking.count(), self.timers.len());
+        let active = self.entries.values().filter(|entry| !entry.is_at_rest);
+        assert_eq!(active.count(), self.active);
     }
 }
 
 /// The groups.
 impl Groups {
+    /// Whether every group keeps up, so that a message or an acknowledgement need not look its group up.
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+    pub(crate) const fn are_at_rest(&self) -> bool {
+        self.active == 0
     }
 
     #[inline]
@@ -158,13 +166,16 @@ impl Groups {
     /// Lends a group to a flow, which calls [`Self::put`] or [`Self::remove`]. Adds the group if it is new.
     pub(crate) fn take(&mut self, filter: &str) -> Box<Group> {
         if let Some(entry) = self.entries.get_mut(filter) {
+            self.active += usize::from(std::mem::take(&mut entry.is_at_rest));
             return entry.group.take().expect("one flow at a time has a group");
         }
         let entry = Entry {
             group: None,
             is_due: false,
+            is_at_rest: false,
             wake_ms: None,
         };
+        self.active += 1;
         let filter = Arc::<str>::from(filter);
         self.entries.insert(filter.clone(), entry);
         Box::new(Group::new(filter))
@@ -181,7 +192,7 @@ impl Groups {
     }
 
     /// Takes back a group that was served, and has it served again by `wake_ms`.
-    pub(crate) fn put_served(&mut self, group: Box<Group>, wake_ms: Option<u64>) {
+    pub(crate) fn put_served(&mut self, group: Box<Group>, wake_ms: Option<u64>, is_at_rest: bool) {
         let Some(entry) = self.entries.get_mut(&group.filter) else {
             return;
         };
@@ -193,11 +204,14 @@ impl Groups {
             }
             self.timers.insert((wake_ms, group.filter.clone()));
         }
+        entry.is_at_rest = is_at_rest && !entry.is_due;
+        self.active -= usize::from(entry.is_at_rest);
         entry.group = Some(group);
     }
 
     pub(crate) fn remove(&mut self, group: &Group) {
         let entry = self.entries.remove(&group.filter);
+        self.active -= usize::from(entry.is_some());
         if let Some(wake_ms) = entry.and_then(|entry| entry.wake_ms) {
             self.timers.remove(&(wake_ms, group.filter.clone()));
         }
@@ -208,6 +222,7 @@ impl Groups {
         if let Some(entry) = self.entries.get_mut(filter)
             && !std::mem::replace(&mut entry.is_due, true)
         {
+            self.active += usize::from(std::mem::take(&mut entry.is_at_rest));
             self.due.push_back(filter.clone());
         }
     }

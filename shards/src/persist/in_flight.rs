@@ -56,6 +56,11 @@ impl InFlight {
         block.positions[at] = position;
     }
 
+    pub(super) fn contains(&self, session: SessionSlot, seq: u64) -> bool {
+        let block = self.blocks.get(&(session, seq / BLOCK as u64));
+        block.is_some_and(|block| block.has(seq as usize % BLOCK))
+    }
+
     /// Returns the message's position in the batch.
     #[inline]
     pub(crate) fn remove(&mut self, session: SessionSlot, seq: u64) -> Option<u32> {

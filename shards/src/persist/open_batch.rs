@@ -44,6 +44,8 @@ pub(crate) struct OpenBatch {
     ops: Ops,
     /// The messages in `ops` that an acknowledgement can still take out.
     in_flight: InFlight,
+    /// The transfers that have joined `in_flight`, with their sequence numbers. The store hears only of those that it gets.
+    sent_transfers: Vec<(SessionSlot, Arc<str>, u64)>,
     delay: CommitDelay,
     group: GroupCommit,
     /// Atomic changes that span several turns and are not complete. The batch cannot leave before they are.
@@ -60,6 +62,7 @@ impl OpenBatch {
             token: Token(1),
             ops: Ops::default(),
             in_flight: InFlight::default(),
+            sent_transfers: Vec::new(),
             delay: CommitDelay::default(),
             group: GroupCommit::new(is_cluster),
             incomplete: 0,
@@ -164,8 +167,28 @@ impl OpenBatch {
     }
 
     pub(crate) fn push_queue_op(&mut self, op: QueueOp) {
+        self.push_sent_transfers();
         self.ops.push_queue_op(op);
         self.flush_soon();
+    }
+
+    /// As [`QueueOp::Transferred`], for the QoS 1 message in flight that is added next. The hold goes on.
+    pub(crate) fn note_sent_transfer(
+        &mut self,
+        session: SessionSlot,
+        client_id: Arc<str>,
+        seq: u64,
+    ) {
+        self.sent_transfers.push((session, client_id, seq));
+    }
+
+    fn push_sent_transfers(&mut self) {
+        for (session, client_id, seq) in std::mem::take(&mut self.sent_transfers) {
+            if self.in_flight.contains(session, seq) {
+                self.ops
+                    .push_queue_op(QueueOp::Transferred { client_id, seq });
+            }
+        }
     }
 
     /// Counts a retained message of that size against the batch's limits.
@@ -268,6 +291,7 @@ impl OpenBatch {
     pub(super) fn take_all(&mut self, now_ms: u64) -> Batch {
         self.group.begin(now_ms);
         self.delay.begin(self.positions());
+        self.push_sent_transfers();
         self.in_flight.clear();
         (self.retained, self.message_bytes) = (0, 0);
         let ops = std::mem::take(&mut self.ops);
@@ -278,6 +302,8 @@ impl OpenBatch {
     /// they were written too, their acknowledgements would need another commit, and so on for ever.
     pub(super) fn take_acks(&mut self, now_ms: u64) -> Option<Batch> {
         self.delay.begin(self.positions());
+        self.sent_transfers
+            .retain(|(session, _, seq)| self.in_flight.contains(*session, *seq));
         let staying = self.in_flight.take_from(&mut self.ops);
         let acks = std::mem::replace(&mut self.ops, staying);
         // starts the clock for the messages that stay
@@ -289,5 +315,40 @@ impl OpenBatch {
         let token = self.token;
         self.token.0 += 1;
         Batch { token, ops }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corqtt_codec::{Message, MessageId, PacketId};
+    use corqtt_session::Delivery;
+
+    use super::*;
+
+    #[test]
+    fn a_transfer_in_flight_keeps_the_hold_and_is_marked_only_if_it_is_written() {
+        let (mut batch, session) = (OpenBatch::new(false), SessionSlot::new(0));
+        let client_id = || Arc::<str>::from("member");
+        for seq in [1, 2] {
+            let change = Change::Enqueued {
+                seq,
+                id: MessageId::default(),
+                message: Arc::new(Message::placeholder()),
+                delivery: Delivery {
+                    qos: QoS::AtLeastOnce,
+                    retain: false,
+                    ids: None,
+                    group: None,
+                },
+                packet_id: PacketId::new(seq as u16),
+            };
+            batch.note_sent_transfer(session, client_id(), seq);
+            batch.push_change(session, client_id, change, 1);
+        }
+        batch.push_dequeued(session, client_id, 1, 1);
+        assert!(batch.is_held());
+        let ops = batch.take_all(1).ops;
+        let marks = ops.queue_ops();
+        assert!(matches!(marks, [(_, QueueOp::Transferred { seq: 2, .. })]));
     }
 }

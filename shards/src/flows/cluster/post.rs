@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Puts messages for other nodes into their outboxes, and sends them from there.
 
+use std::sync::Arc;
+
 use corqtt_codec::{MessageRef, QoS};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::paging::Page;
@@ -61,7 +63,9 @@ impl Shard {
             peer,
             id,
             serial: routed.will_serial(to.plain || serial.is_none()).or(serial),
-            message: corqtt_session::share(message),
+            message: to
+                .shared
+                .map_or_else(|| corqtt_session::share(message), Arc::clone),
             publisher: publisher.client_id_hash,
             plain: to.plain,
             groups: to.groups.iter().map(|group| (*group).into()).collect(),

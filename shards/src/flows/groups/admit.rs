@@ -65,14 +65,16 @@ impl Shard {
         if !self.keeps_backlog(is_persistent) {
             return false;
         }
-        if !self.deliver_at_once(Some(chosen), filter, is_persistent, outgoing, routed) {
+        if !self.groups.are_at_rest() && self.has_waiting(filter)
+            || !self.deliver_at_once(Some(chosen), filter, is_persistent, outgoing, routed)
+        {
             let place = (Kind::Main, is_persistent);
             self.enqueue(filter, place, Tag::new(self.now, 0), outgoing, routed);
         }
         true
     }
 
-    /// Gives a message to the `chosen` member or another, if nothing waits and that member has room.
+    /// Gives a message to the `chosen` member or another, if that member has room.
     #[inline(always)]
     fn deliver_at_once(
         &mut self,
@@ -82,9 +84,6 @@ impl Shard {
         outgoing: &mut Outgoing<'_>,
         routed: &mut Routed,
     ) -> bool {
-        if !self.groups.is_empty() && self.has_waiting(filter) {
-            return false;
-        }
         let is_stored = is_persistent && self.persistence.has_store();
         let topic = outgoing.message().topic.as_str();
         let member = match chosen {
@@ -234,6 +233,7 @@ impl Shard {
         let is_persistent = transfer.is_persistent;
         let view = self.router.topics().group(filter);
         let unordered = view.filter(|view| !is_ordered(view.strategy()));
+        // a transfer has waited already, so it need not queue behind this shard's messages
         let is_delivered = unordered
             .map(|view| view.filter().clone())
             .is_some_and(|filter| {

@@ -101,7 +101,7 @@ impl Shard {
         };
         self.send_to_member(&group.filter, waiting, takers[at]);
         group.turn = at + 1;
-        if self.room_of(takers[at], &group.filter) == 0 {
+        if self.backlog_room_of(takers[at], &group.filter) == 0 {
             takers.remove(at);
             group.turn = at;
         }

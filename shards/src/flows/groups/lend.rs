@@ -258,7 +258,12 @@ impl Shard {
             moves: if is_move { Move::ToAnyMember } else { Move::No },
             ..self.routed_as_transfer()
         };
+        let shared = self
+            .config
+            .is_node(remote.stream())
+            .then(|| outgoing.share());
         let to = Destination {
+            shared: shared.as_ref(),
             groups: &[&group.filter],
             waits: is_persistent,
             ..Destination::new(remote.stream())

@@ -15,6 +15,9 @@ use crate::slot::SessionSlot;
 
 /// The room of a member at QoS 0 while it reads its output.
 const UNACKNOWLEDGED_ROOM: usize = 256;
+/// A member whose input waits to be read gets no more than this from a backlog. That input is likely to be acknowledgements, and
+/// messages in flight cost more the longer they stay.
+const UNREAD_HELD_MAX: u32 = 128;
 /// Looking at this many members costs one unit of the turn's work budget.
 const MEMBERS_PER_WORK: u32 = 8;
 
@@ -50,9 +53,14 @@ impl Shard {
     /// As [`Self::room_of`], for messages that have waited. Those follow the member's SUBACK.
     pub(super) fn backlog_room_of(&mut self, member: Member, filter: &Arc<str>) -> usize {
         let room = self.room_of(member, filter);
-        match self.sessions[member.session].session.is_subscribing() {
-            true => 0,
-            false => room,
+        let entry = &self.sessions[member.session];
+        if room == 0 || entry.session.is_subscribing() {
+            0
+        } else if self.connections[entry.connection].ready {
+            let held = entry.session.window(filter).map_or(0, Window::held);
+            room.min(UNREAD_HELD_MAX.saturating_sub(held) as usize)
+        } else {
+            room
         }
     }
 
@@ -97,7 +105,7 @@ impl Shard {
     /// Has the groups of a session served, since it may have more room.
     #[inline]
     pub(crate) fn wake_groups_of(&mut self, session: SessionSlot) {
-        if !self.groups.is_empty()
+        if !self.groups.are_at_rest()
             && let Some(entry) = self.sessions.get(session)
         {
             for filter in entry.session.groups() {

@@ -22,14 +22,25 @@ const MEMBERLESS_MS: u64 = 5000;
 const UNSEEN_MS: u64 = 300_000;
 /// Units of work for serving a group, apart from its messages.
 const GROUP_WORK: i64 = 8;
+/// The units of work by which serving may exceed the turn's input.
+const LEAD_WORK: i64 = 1024;
 
 impl Shard {
     #[inline]
     pub(crate) fn continue_groups(&mut self) {
         if !self.groups.is_idle() {
-            // as much as the publishers have had, or a saturated shard would only add to its backlogs
-            self.with_work(WORK_MAX, Self::serve_groups);
+            self.serve_groups_in_step();
         }
+    }
+
+    /// Gives the groups about as much work as the turn's input has had. With less, a saturated shard would only add to its
+    /// backlogs. With more, its turns would be long.
+    fn serve_groups_in_step(&mut self) {
+        let work = (WORK_MAX - self.budget.left() + LEAD_WORK).min(WORK_MAX);
+        let lent = work - self.budget.left();
+        self.budget.lend(lent);
+        self.serve_groups();
+        self.budget.spend(lent);
     }
 
     fn serve_groups(&mut self) {
@@ -38,7 +49,8 @@ impl Shard {
         {
             self.turn_groups_on();
         }
-        while !self.budget.is_half_spent()
+        let half = self.budget.left() / 2;
+        while self.budget.left() > half
             && let Some(filter) = self.groups.pop_changed()
         {
             self.budget.spend(1);
@@ -137,7 +149,9 @@ impl Shard {
         if pass == Pass::Interrupted {
             self.groups.put(group);
         } else if wake_ms.is_some() || !group.segments.all().is_empty() {
-            self.groups.put_served(group, wake_ms);
+            let is_at_rest = group.remotes.all().is_empty()
+                && self.count_waiting(&group, |kind| kind != Kind::Declined) == 0;
+            self.groups.put_served(group, wake_ms, is_at_rest);
         } else {
             self.groups.remove(&group);
         }

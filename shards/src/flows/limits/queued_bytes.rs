@@ -48,14 +48,17 @@ impl Shard {
         }
     }
 
-    /// Tells the store that the message which the session has just taken is a transfer.
-    #[cold]
-    pub(crate) fn store_as_transfer(&mut self, session: SessionSlot) {
+    /// Tells the store that the message which the session has just taken is a transfer. `is_sent`: it is in flight at QoS 1.
+    #[inline(never)]
+    pub(crate) fn store_as_transfer(&mut self, session: SessionSlot, is_sent: bool) {
         let slot = &mut self.sessions[session];
         if slot.session.is_paged() {
             let (client_id, seq) = (slot.client_id(), slot.session.last_seq());
-            self.persistence
-                .push_queue_op(QueueOp::Transferred { client_id, seq });
+            let batch = self.persistence.batch_mut();
+            match is_sent {
+                true => batch.note_sent_transfer(session, client_id, seq),
+                false => batch.push_queue_op(QueueOp::Transferred { client_id, seq }),
+            }
         }
     }
 
@@ -128,14 +131,18 @@ impl Shard {
 
     /// Frees up to `bytes_max` of the store, as far as the pass may still trim.
     fn trim(&mut self, session: SessionSlot, bytes_max: u64) {
-        let bytes = self.limits.queue_scan_mut().take_excess(bytes_max);
+        let state = &mut self.sessions[session].session;
+        let before = state.inflight_len();
+        let mean = (state.message_bytes() / (state.queue_len() + before).max(1)) as u64;
+        // a whole message goes in any case, so other queues need not lose that part
+        let bytes = self
+            .limits
+            .queue_scan_mut()
+            .take_excess(bytes_max.max(mean));
         let Some(usage) = self.persistence.pager().usage().filter(|_| bytes > 0) else {
             return;
         };
         usage.begin_trimming(bytes);
-        let state = &mut self.sessions[session].session;
-        let before = state.inflight_len();
-        let mean = (state.message_bytes() / (state.queue_len() + before).max(1)) as u64;
         let dropped = (bytes - bytes / (mean + ENTRY_BYTES) * ENTRY_BYTES).max(1);
         let drops = self.metrics.session_drops_mut();
         let in_flight = state.drop_oldest_flights(dropped as usize, drops);

@@ -380,7 +380,7 @@ impl Shard {
                 self.page_out(to.session, outgoing.id(), outgoing.message().size());
             }
             if outgoing.is_transfer() {
-                self.store_as_transfer(to.session);
+                self.store_as_transfer(to.session, delivered == Delivered::Sent);
             }
             routed.stored = true;
             match routed.receipt {

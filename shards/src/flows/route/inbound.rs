@@ -12,6 +12,7 @@ use crate::event_loop::budget::{
 };
 use crate::flows::route::matching::LOOKED_AT_PER_WORK;
 use crate::groups::report::Envelope;
+use crate::groups::transfer::Address;
 use crate::persist::batch_writes::BatchWrites;
 use crate::persist::forwards::Forward;
 use crate::route::fan_outs::Next;
@@ -431,9 +432,9 @@ impl Shard {
             ..Routed::default()
         };
         // a message with an intent record waits for the commit, and so does a peer's with a label, a retained timestamp or a
-        // group; for any other, the subscribers' PUBACKs (counted by the batch's receipt) may replace the commit
+        // group; for a transfer and for any other, the subscribers' PUBACKs (counted by the batch's receipt) may replace the commit
         let is_plain = publish.label.is_none() && publish.retained.is_none() && groups.is_empty();
-        if publish.is_owed || is_node && !is_plain {
+        if publish.is_owed || is_node && !is_plain && !is_transfer_at_qos_1(publish) {
             routed.require_commit();
         } else {
             routed.receipt = self.inbound.writes(from).receipt();
@@ -560,4 +561,12 @@ fn repeats(publish: &Publish, first: &Publish) -> bool {
         && publish.index == first.index
         && publish.passed_on == first.passed_on
         && is_ordinary(publish)
+}
+
+/// Whether the message comes out of a group's backlog, and has no serial that the store would have to keep.
+fn is_transfer_at_qos_1(publish: &Publish) -> bool {
+    let only = publish.label.as_ref().and_then(|label| label.only.as_ref());
+    publish.qos == QoS::AtLeastOnce
+        && publish.serial().is_none()
+        && only.is_some_and(|only| Address::parse(only).is_some())
 }

@@ -266,6 +266,7 @@ impl Shard {
             }
             let plain = matches.streams().contains(stream);
             let to = Destination {
+                shared: None,
                 stream,
                 plain,
                 groups: &groups,

@@ -321,12 +321,18 @@ impl<'a> MessageItem<'a> {
         }
     }
 
-    pub(super) fn delivery(&self) -> Read<Delivery> {
+    /// Shares the group's filter with the `previous` message's delivery, which mostly has the same.
+    pub(super) fn delivery(&self, previous: Option<&Delivery>) -> Read<Delivery> {
+        let known = previous.and_then(|previous| previous.group.as_ref());
+        let shared = |group: &str| match known {
+            Some(known) if **known == *group => known.clone(),
+            _ => group.into(),
+        };
         Ok(Delivery {
             qos: rows::qos(self.qos)?,
             retain: self.retain,
             ids: (!self.ids.is_empty()).then(|| self.ids.as_ref().into()),
-            group: self.group.map(Into::into),
+            group: self.group.map(shared),
         })
     }
 }

@@ -157,7 +157,8 @@ fn select(
                     peers::outbox_entry_of(peer, entry.id.into(), entry.item)
                         .map(|read| loaded.entries.push((entry.seq, read)))
                 }
-                _ => message_of(entry, flight).map(|read| loaded.messages.push(read)),
+                _ => message_of(entry, flight, loaded.messages.last())
+                    .map(|read| loaded.messages.push(read)),
             };
             if read.is_err() {
                 loaded.damaged.push(entry.seq);
@@ -172,7 +173,11 @@ fn select(
     Ok(())
 }
 
-fn message_of(entry: &Entry<'_>, flight: Option<Flight>) -> Read<StoredMessage> {
+fn message_of(
+    entry: &Entry<'_>,
+    flight: Option<Flight>,
+    previous: Option<&StoredMessage>,
+) -> Read<StoredMessage> {
     let item: MessageItem<'_> = decode(entry.item)?;
     let message = match &item.message {
         _ if flight.is_some_and(|flight| flight.released) => None,
@@ -186,7 +191,7 @@ fn message_of(entry: &Entry<'_>, flight: Option<Flight>) -> Read<StoredMessage> 
         size: entry.size as usize,
         message,
         has_body: entry.has_body,
-        delivery: item.delivery()?,
+        delivery: item.delivery(previous.map(|previous| &previous.delivery))?,
         flight,
     })
 }
