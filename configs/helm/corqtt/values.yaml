@@ -1,12 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 # The chart takes the values of comqtt's chart. docs/containers.md lists what differs.
 
-# single: one broker in a Deployment. cluster: a StatefulSet.
+# single: one broker in a Deployment. cluster: a StatefulSet. docs/containers.md says how to change it later.
 mode: single
 # The nodes of a cluster: an odd number up to 31. docs/containers.md says how to scale.
 replicaCount: 3
 # Lets every client in while config.auth.way is 0. Without it, only the users in the secret's file users.yml get in.
 allowAnonymous: false
+# Runs a pod that waits for a backup, in place of the brokers. docs/containers.md has the steps.
+restore: false
+
+# A Job that runs `corqtt --check` before each installation, upgrade and rollback.
+check:
+  enabled: true
+  # Default: small requests, and the broker's limits.
+  resources: {}
 
 image:
   # Build configs/docker/Dockerfile, and push it to a registry of yours.
@@ -24,6 +32,12 @@ serviceAccount:
   name: ""
 podAnnotations: {}
 podLabels: {}
+# Variables of the broker: a list as in a container, or a map of names to values. CORQTT_* variables override `config`.
+env: null
+envFrom: []
+# Further volumes, as a pod has them, and where the broker mounts them.
+extraVolumes: []
+extraVolumeMounts: []
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 1000
@@ -69,15 +83,20 @@ readinessProbe:
   timeoutSeconds: 3
   failureThreshold: 3
 
-# One Service has all ports. Its type is that of service.mqtt, and it gets all annotations.
+# The MQTT Service has the ports whose type is that of service.mqtt. Other ports of the type ClusterIP are in the Service NAME-internal,
+# and each remaining port has a Service of its own, such as NAME-ws. A Service gets the annotations of its ports.
 service:
   mqtt: {type: ClusterIP, port: 1883, nodePort: "", annotations: {}}
   ws: {type: ClusterIP, port: 1882, nodePort: "", annotations: {}}
   dashboard: {type: ClusterIP, port: 8080, nodePort: "", annotations: {}}
-  # With a certificate.
-  tls: {port: 8883, nodePort: ""}
-  # With config.mqtt.quic.
-  quic: {port: 14567, nodePort: ""}
+  # With a certificate. The default type is that of service.mqtt.
+  tls: {type: "", port: 8883, nodePort: "", annotations: {}}
+  # With config.mqtt.quic. The default type is that of service.mqtt.
+  quic: {type: "", port: 14567, nodePort: "", annotations: {}}
+  # The Service through which the pods of a cluster find each other.
+  headless: {annotations: {}}
+  # Restarts the pods, and keeps all clients away from them, for a last backup. The Services keep their addresses.
+  paused: false
 
 # To the dashboard's port.
 ingress:
@@ -115,7 +134,7 @@ tls:
   certManager:
     enabled: false
     issuerRef: {name: "", kind: ClusterIssuer}
-    # Beside the names of the Service.
+    # Beside the names of the Services.
     dnsNames: []
 
 # The settings file, with any key of configs/SETTINGS.md. It is rendered as a template.
@@ -157,6 +176,7 @@ persistence:
   enabled: true
   storageClass: ""
   accessModes: [ReadWriteOnce]
+  # docs/containers.md says how to enlarge the volumes of a cluster.
   size: 5Gi
   annotations: {}
 

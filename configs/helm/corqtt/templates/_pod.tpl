@@ -31,6 +31,10 @@ metadata:
   annotations:
     {{- /* The broker reads its settings at start only. */}}
     checksum/settings: {{ print (include "corqtt.settings" .) (toYaml .Values.secret.data) | sha256sum | quote }}
+    {{- if .Values.service.paused }}
+    {{- /* The restart ends the connections that exist already. */}}
+    corqtt/paused: "true"
+    {{- end }}
     {{- with .Values.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   serviceAccountName: {{ include "corqtt.serviceAccount" . }}
@@ -76,12 +80,21 @@ spec:
         {{- if has "mqtt-tls" $names }}
         - --tls=:8883
         {{- end }}
-      {{- if $isCluster }}
+      {{- if or $isCluster .Values.env }}
       env:
+        {{- if $isCluster }}
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         {{- with $zoneLabel }}
         - {name: POD_ZONE, valueFrom: {fieldRef: {fieldPath: {{ printf "metadata.labels['%s']" . | quote }}}}}
+        {{- end }}
+        {{- end }}
+        {{- if kindIs "map" .Values.env }}
+        {{- range $variable, $value := .Values.env }}
+        {{- /* toJson writes a large number without an exponent. */}}
+        - {name: {{ quote $variable }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | toJson }}}
+        {{- end }}
+        {{- else if .Values.env }}{{ toYaml .Values.env | nindent 8 }}
         {{- end }}
       {{- end }}
       ports:
@@ -104,7 +117,7 @@ spec:
       {{ $kind }}: {{- toYaml $probe | nindent 8 }}
       {{- end }}
       {{- end }}
-      {{- range $key, $value := pick .Values "resources" "securityContext" }}
+      {{- range $key, $value := pick .Values "envFrom" "resources" "securityContext" }}
       {{- with $value }}{{ dict $key . | toYaml | nindent 6 }}{{ end }}
       {{- end }}
       volumeMounts:
@@ -113,6 +126,7 @@ spec:
         {{- range $folder, $_ := $secrets }}
         - {name: {{ $folder }}, mountPath: /etc/comqtt/{{ $folder }}, readOnly: true}
         {{- end }}
+        {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
   volumes:
     - {name: config, configMap: {name: {{ $name }}}}
     {{- range $folder, $secret := $secrets }}
@@ -123,6 +137,7 @@ spec:
     {{- else if not $isCluster }}
     - {name: data, persistentVolumeClaim: {claimName: {{ $name }}-data}}
     {{- end }}
+    {{- with .Values.extraVolumes }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}
 
 {{- define "corqtt.claim" -}}
@@ -131,4 +146,11 @@ resources: {requests: {storage: {{ .size | quote }}}}
 {{- with .storageClass }}
 storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{- end }}
+{{- end }}
+
+{{/* The bytes of a quantity such as 0.5Gi, which Kubernetes stores as 512Mi. */}}
+{{- define "corqtt.bytes" -}}
+{{- $units := dict "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "m" 0.001 }}
+{{- $unit := regexFind "[a-zA-Z]+$" (toString .) }}
+{{- mulf (trimSuffix $unit (toString .)) (get $units $unit | default 1) | ceil | int64 }}
 {{- end }}

@@ -98,3 +98,38 @@ ports:
 {{- define "corqtt.httpScheme" -}}
 {{ dig "dashboard" "tls" "server-cert" "" .Values.config | empty | ternary "http" "https" }}
 {{- end }}
+
+{{/* The files of the ConfigMap. */}}
+{{- define "corqtt.settingsFiles" -}}
+{{- $settings := include "corqtt.settings" . }}
+{{- if eq .Values.mode "cluster" }}
+{{- $name := include "corqtt.fullname" . }}
+{{- $pods := list }}
+{{- $seeds := list }}
+{{- range until (int .Values.replicaCount) }}
+  {{- $pods = append $pods (printf "%s-%d" $name .) }}
+  {{- $seeds = append $seeds (printf "%s.%s-headless.%s.svc.%s:%d" (last $pods) $name $.Release.Namespace $.Values.cluster.domain (int $.Values.cluster.gossipPort)) }}
+{{- end }}
+roster: | {{- join "\n" $pods | nindent 2 }}
+{{- /* A file per pod: the image has no shell that could tell pod 0 from the others. */}}
+{{- range $ordinal, $pod := $pods }}
+{{- $own := dict "cluster" (dict "node-name" $pod "raft-bootstrap" (eq $ordinal 0) "members" $seeds) }}
+{{ $pod }}.yml: | {{- mergeOverwrite (fromYaml $settings) $own | toYaml | nindent 2 }}
+{{- end }}
+{{- else }}
+config.yml: | {{- $settings | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* The files of the chart's Secret. */}}
+{{- define "corqtt.secretFiles" -}}
+{{- $files := dict }}
+{{- range $file, $text := .Values.secret.data }}{{ $_ := set $files $file (toString $text | b64enc) }}{{ end }}
+{{- toYaml $files }}
+{{- end }}
+
+{{/* Takes settings. The name of their kind of store, or `embedded` if the volume decides between fjall and redb. */}}
+{{- define "corqtt.storageWay" -}}
+{{- $way := get . "storage-way" | toString | trim | lower | replace "<nil>" "" | default "embedded" }}
+{{- get (dict "0" "memory" "1" "redb" "bolt" "redb" "2" "fjall" "badger" "fjall" "3" "redis") $way | default $way }}
+{{- end }}

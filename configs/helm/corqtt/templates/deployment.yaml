@@ -1,5 +1,6 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */}}
 {{- if eq .Values.mode "single" }}
+{{- if not .Values.restore }}
 apiVersion: apps/v1
 kind: Deployment
 {{ include "corqtt.metadata" (list . "" dict) }}
@@ -10,6 +11,7 @@ spec:
   selector:
     matchLabels: {{- include "corqtt.selector" . | nindent 6 }}
   template: {{- include "corqtt.pod" . | nindent 4 }}
+{{- end }}
 {{- if .Values.persistence.enabled }}
 ---
 apiVersion: v1

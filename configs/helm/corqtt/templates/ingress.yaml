@@ -18,7 +18,7 @@ spec:
           {{- range .paths | default (list (dict "path" "/")) }}
           - path: {{ .path | quote }}
             pathType: {{ .pathType | default "Prefix" }}
-            backend: {service: {name: {{ include "corqtt.fullname" $ }}, port: {name: dashboard}}}
+            backend: {service: {name: {{ include "corqtt.serviceName" (list $ "dashboard") }}, port: {name: dashboard}}}
           {{- end }}
     {{- end }}
 {{- end }}

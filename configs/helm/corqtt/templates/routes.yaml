@@ -13,7 +13,7 @@ spec:
   {{- end }}
   rules:
     - matches: {{ toJson $gateway.api.matches }}
-      backendRefs: [{name: {{ $name }}, port: {{ int .Values.service.dashboard.port }}}]
+      backendRefs: [{name: {{ include "corqtt.serviceName" (list . "dashboard") }}, port: {{ int .Values.service.dashboard.port }}}]
 {{- end }}
 {{- if and $gateway.enabled $gateway.mqtt.enabled }}
 ---

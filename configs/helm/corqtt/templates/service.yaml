@@ -1,19 +1,15 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */}}
-{{- $service := .Values.service }}
+{{- range $suffix, $service := include "corqtt.services" . | fromYaml }}
+---
 apiVersion: v1
 kind: Service
-{{ include "corqtt.metadata" (list . "" (merge (dict) $service.mqtt.annotations $service.ws.annotations $service.dashboard.annotations)) }}
+{{ include "corqtt.metadata" (list $ $suffix $service.annotations) }}
 spec:
-  type: {{ $service.mqtt.type }}
-  selector: {{- include "corqtt.selector" . | nindent 4 }}
-  ports:
-    {{- range (include "corqtt.ports" . | fromYaml).ports }}
-    {{- $values := get $service .service }}
-    - name: {{ .name }}
-      port: {{ int $values.port }}
-      targetPort: {{ .name }}
-      protocol: {{ .protocol }}
-      {{- if and $values.nodePort (ne $service.mqtt.type "ClusterIP") }}
-      nodePort: {{ int $values.nodePort }}
-      {{- end }}
+  type: {{ $service.type }}
+  selector: {{- include "corqtt.selector" $ | nindent 4 }}
+    {{- if $.Values.service.paused }}
+    {{- /* No pod has this label. */}}
+    corqtt/paused: "true"
     {{- end }}
+  ports: {{- toYaml $service.ports | nindent 4 }}
+{{- end }}

@@ -6,6 +6,7 @@
 {{- if not .Values.persistence.enabled }}
   {{- fail "a cluster needs persistence.enabled for its Raft logs" }}
 {{- end }}
+{{- if not .Values.restore }}
 {{- $pod := include "corqtt.pod" . }}
 {{- /* Kubernetes would stop pod 0 together with the surplus pods, which then have nobody to hand over to. */}}
 {{- if eq (int .Values.replicaCount) 1 }}
@@ -34,10 +35,11 @@ spec:
         annotations: {{- toYaml . | nindent 10 }}
         {{- end }}
       spec: {{- include "corqtt.claim" .Values.persistence | nindent 8 }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Service
-{{ include "corqtt.metadata" (list . "-headless" dict) }}
+{{ include "corqtt.metadata" (list . "-headless" (dig "headless" "annotations" dict .Values.service)) }}
 spec:
   clusterIP: None
   {{- /* Pods must find each other in order to become ready. */}}

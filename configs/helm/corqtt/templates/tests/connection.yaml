@@ -20,6 +20,6 @@ spec:
       {{- if and .Values.allowAnonymous (include "corqtt.hasNoLogin" .) }}
       command: [mosquitto_pub, -h, {{ $name }}, -p, "{{ int .Values.service.mqtt.port }}", -q, "1", -t, helm/test, -m, hello]
       {{- else }}
-      command: [wget, -O, "-", --no-check-certificate, "{{ include "corqtt.httpScheme" . }}://{{ $name }}:{{ int .Values.service.dashboard.port }}/readyz"]
+      command: [wget, -O, "-", --no-check-certificate, "{{ include "corqtt.httpScheme" . }}://{{ include "corqtt.serviceName" (list . "dashboard") }}:{{ int .Values.service.dashboard.port }}/readyz"]
       {{- end }}
 {{- end }}
