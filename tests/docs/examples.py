@@ -117,19 +117,21 @@ class Terminal(contextlib.ExitStack):
     """One bash, which keeps its variables and its directory from block to block. Closing it ends all that it has started.
 
     `prefix` is the command that enters its network or server. Where a method takes a block, it also takes a text of the
-    test's own, whose output is not compared.
+    test's own, whose output is not compared. `root` is where this machine sees the server's files, if the two share none.
+    A command may take `seconds`.
     """
 
-    def __init__(self, prefix, directory, env):
+    def __init__(self, prefix, directory, env, root=None, seconds=DEADLINE * 6):
         super().__init__()
-        self._prefix, self._env = prefix, env
-        files = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="corqtt-terminal-")))
+        self._prefix, self._env, self._root, self._seconds = prefix, env, root, seconds
+        files = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="corqtt-terminal-", dir=root and root / "run")))
         self._script, self._output = files / "command", files / "output"
         self._command, self._status = None, 0
         self._keyboard, self._tty = (self.enter_context(io.FileIO(end)) for end in pty.openpty())
         # a background job inherits SIGINT as ignored, and bash could not trap it then
         bash = [*prefix, "env", "--default-signal=INT", "bash"]
-        self._bash = subprocess.Popen(bash, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [self._tty.fileno()]}
+        self._bash = subprocess.Popen(bash, env=env, start_new_session=True, **pipes)
         self.enter_context(self._bash)
         self.callback(self._signal, signal.SIGKILL)
         self._send(f"set -E -o pipefail; trap 'failure=$?' ERR; trap : INT; cd {shlex.quote(str(directory))} || exit")
@@ -160,7 +162,7 @@ class Terminal(contextlib.ExitStack):
 
     def start(self, block):
         """Runs the block in another terminal, in the same directory, and returns that terminal while the last command runs."""
-        other = self.enter_context(Terminal(self._prefix, self.run("pwd").strip(), self._env))
+        other = self.enter_context(Terminal(self._prefix, self.run("pwd").strip(), self._env, self._root, self._seconds))
         *first, last = self._commands(block)
         for command in first:
             other._run(command)
@@ -184,7 +186,7 @@ class Terminal(contextlib.ExitStack):
     def wait(self):
         """Returns the exit status of the last command, once it has ended."""
         if self._status is None:
-            assert select.select([self._bash.stdout], [], [], DEADLINE * 6)[0], self._report("the command does not end")
+            assert select.select([self._bash.stdout], [], [], self._seconds)[0], self._report("the command does not end")
             status = self._bash.stdout.readline()
             assert status, self._report("the shell has ended")
             self._status = int(status)
@@ -215,18 +217,19 @@ class Terminal(contextlib.ExitStack):
             deadline.pause()
 
     def _type(self, text):
-        """Returns the path of the terminal at which the text waits."""
+        """Returns what follows `<` to read from the terminal at which the text waits."""
         termios.tcflush(self._tty, termios.TCIFLUSH)
         os.write(self._keyboard.fileno(), text.encode())
-        return os.ttyname(self._tty.fileno())
+        return f"&{self._tty.fileno()}"
 
     def _begin(self, command, stdin=os.devnull):
         self._script.write_text(command.text)
         # a new file, because a job in the background still writes to the old one
         self._output.unlink(missing_ok=True)
         self._output.touch()
+        script, output = ("/" / file.relative_to(self._root or "/") for file in (self._script, self._output))
         # `&& :` restores `$?` for the command without counting as a failure
-        self._send(f"failure=0; (exit {self._status}) && :; . {self._script} <{stdin} >>{self._output} 2>&1; echo $failure")
+        self._send(f"failure=0; (exit {self._status}) && :; . {script} <{stdin} >>{output} 2>&1; echo $failure")
         self._command, self._status = command, None
 
     def _send(self, line):
