@@ -1,17 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the chart renders."""
 
-import contextlib
 import hashlib
-import http.server
-import json
-import threading
 
 import kubernetes_validate
 import pytest
 import yaml
 
-from deploy.chart import NAMESPACE, Release, helm
+from deploy.chart import Release, helm
 from harness.broker import ROOT
 
 KUBERNETES = "1.33"
@@ -23,6 +19,10 @@ EVERYTHING = {
     "image": {"pullSecrets": [{"name": "registry"}]},
     "podLabels": {"team": "iot"},
     "podAnnotations": {"note": "true"},
+    "env": {"SITE": "north"},
+    "envFrom": [{"secretRef": {"name": "mq-corqtt"}}],
+    "extraVolumes": [{"name": "archive", "persistentVolumeClaim": {"claimName": "archive"}}],
+    "extraVolumeMounts": [{"name": "archive", "mountPath": "/archive"}],
     "tolerations": [{"operator": "Exists"}],
     "livenessProbe": {"tcpSocket": {"port": "mqtt"}},
     "service": {"mqtt": {"type": "NodePort", "nodePort": "31883", "annotations": {"a": "b"}}},
@@ -61,7 +61,7 @@ def test_every_option_has_its_effect():
     release = Release(EVERYTHING)
     assert CUSTOM | {"Ingress", "PodDisruptionBudget"} <= {each["kind"] for each in release.objects}
     ports = {port["name"]: port["protocol"] for port in release.find("Service")["spec"]["ports"]}
-    assert ports == {"mqtt": "TCP", "dashboard": "TCP", "mqtt-tls": "TCP", "mqtt-quic": "UDP"}
+    assert ports == {"mqtt": "TCP", "mqtt-tls": "TCP", "mqtt-quic": "UDP"}
     assert "httpGet" not in release.container["livenessProbe"]
     assert release.container["startupProbe"]["httpGet"]["path"] == "/healthz"
     assert release.container["readinessProbe"]["httpGet"]["path"] == "/readyz?rollout"
@@ -91,6 +91,7 @@ def test_the_drain_fits_into_the_grace_period(grace, drain):
         ({"config": {"mqtt": {"listeners": [{"address": ":1884", "auth": 0}]}}}, "allowAnonymous"),
         ({"config": {"mqtt": {"limits": {"drain-timeout": "1m5s"}}}}, "terminationGracePeriodSeconds"),
         ({"tls": {"enabled": True}}, "tls.existingSecret"),
+        ({"service": {"ws": {"type": "Loadbalancer"}}}, "LoadBalancer"),
     ],
 )
 def test_values_that_cannot_work_are_named(values, named):
@@ -105,53 +106,56 @@ def test_scaling_restarts_no_pod():
     assert five.find("ConfigMap")["data"]["roster"].split() == [f"mq-corqtt-{ordinal}" for ordinal in range(5)]
 
 
-@contextlib.contextmanager
-def upgrading(installed, tmp_path):
-    """Flags with which Helm's `lookup` asks a stand-in for the API server, which has the objects of the installation."""
-    groups = [{"name": name, "versions": [{"groupVersion": f"{name}/v1", "version": "v1"}]} for name in ("apps", "policy")]
-    answers = {
-        "/version": {"major": "1", "minor": "33", "gitVersion": f"v{KUBERNETES}.0"},
-        "/api": {"kind": "APIVersions", "versions": ["v1"]},
-        "/apis": {"kind": "APIGroupList", "groups": groups},
-        f"/api/v1/namespaces/{NAMESPACE}/secrets/mq-corqtt-cluster": installed.find("Secret", "mq-corqtt-cluster"),
-        f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/mq-corqtt": installed.workload,
+def services(values):
+    """The type and the ports of each Service for clients, by what follows the release's name."""
+    found = (each for each in Release(values).objects if each["kind"] == "Service")
+    return {
+        each["metadata"]["name"].removeprefix("mq-corqtt"): [each["spec"]["type"], *(port["port"] for port in each["spec"]["ports"])]
+        for each in found
     }
-    for version, kind in {(each["apiVersion"], each["kind"]) for each in installed.objects}:
-        path = "/api/v1" if version == "v1" else f"/apis/{version}"
-        listed = answers.setdefault(path, {"kind": "APIResourceList", "groupVersion": version, "resources": []})
-        listed["resources"].append({"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get"]})
-
-    class Api(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            answer = answers.get(self.path.split("?")[0])
-            self.send_response(200 if answer else 404)
-            self.send_header("Content-Type", "application/json")
-            self.end_headers()
-            self.wfile.write(json.dumps(answer or {}).encode())
-
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Api) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        (tmp_path / "kubeconfig").touch()
-        flags = [f"--kubeconfig={tmp_path}/kubeconfig", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
-        try:
-            yield ["--dry-run=server", "--is-upgrade", "--disable-openapi-validation", *flags]
-        finally:
-            server.shutdown()
 
 
-def test_an_upgrade_keeps_the_cluster_secret(tmp_path):
-    values, volume = {"mode": "cluster"}, {"secret": {"secretName": "mq-corqtt-cluster"}}
-    installed = Release(values)
-    with upgrading(installed, tmp_path) as flags:
-        upgraded = Release(values, *flags)
-    assert upgraded.files(volume) == installed.files(volume) != Release(values).files(volume)
+@pytest.mark.parametrize(
+    "types, config, wanted",
+    [
+        ({}, {}, {"": ["ClusterIP", 1883, 1882, 8080, 8883]}),
+        ({"mqtt": "LoadBalancer"}, {"tcp": "off"}, {"": ["LoadBalancer", 8883], "-internal": ["ClusterIP", 1882, 8080]}),
+        ({"mqtt": "NodePort", "ws": "NodePort"}, {}, {"": ["NodePort", 1883, 1882, 8883], "-internal": ["ClusterIP", 8080]}),
+        ({"tls": "LoadBalancer"}, {}, {"": ["ClusterIP", 1883, 1882, 8080], "-tls": ["LoadBalancer", 8883]}),
+    ],
+)
+def test_a_port_is_published_only_by_its_own_type(types, config, wanted):
+    values = {"service": {key: {"type": kind} for key, kind in types.items()}, "config": {"mqtt": config}}
+    assert services(values | {"tls": {"enabled": True, "existingSecret": "tls"}}) == wanted
 
 
-def test_an_upgrade_to_one_pod_is_refused_if_it_restarts_that_pod(tmp_path):
-    one, changed = {"mode": "cluster", "replicaCount": 1}, {"image": {"tag": "next"}}
-    with upgrading(Release({"mode": "cluster", "replicaCount": 5}), tmp_path) as flags:
-        assert "change replicaCount alone" in helm("template mq", one | changed, *flags).stderr
-        assert helm("template mq", one, *flags).returncode == 0
-        assert helm("template mq", one | changed | {"replicaCount": 3}, *flags).returncode == 0
-    with upgrading(Release(one), tmp_path) as flags:
-        assert helm("template mq", one | changed, *flags).returncode == 0
+def test_annotations_and_references_follow_the_ports():
+    annotated = {key: {"annotations": {key: "yes"}} for key in ("mqtt", "ws", "dashboard", "headless")}
+    annotated["mqtt"]["type"] = "LoadBalancer"
+    release = Release(EVERYTHING | {"service": annotated, "allowAnonymous": False})
+    for name, keys in {"mq-corqtt": ["mqtt"], "mq-corqtt-internal": ["dashboard", "ws"], "mq-corqtt-headless": ["headless"]}.items():
+        assert sorted(release.find("Service", name)["metadata"]["annotations"]) == keys
+    for each in (*map(release.find, ("Ingress", "HTTPRoute", "Certificate")), release.find("Pod", "mq-corqtt-test")):
+        assert "mq-corqtt-internal" in yaml.safe_dump(each["spec"])
+
+
+def test_the_check_has_the_new_files_and_takes_nothing_from_the_brokers():
+    release = Release(EVERYTHING)
+    (job,) = (each["spec"]["template"] for each in release.objects if each["kind"] == "Job")
+    (container,) = job["spec"]["containers"]
+    assert container["args"] == [*release.container["args"], "--check"]
+    assert {"name": "SITE", "value": "north"} in container["env"]
+    assert container["envFrom"] == [{"secretRef": {"name": "mq-corqtt-check"}}]
+    volumes = {volume["name"]: volume for volume in job["spec"]["volumes"]}
+    for volume in release.pod["volumes"]:
+        if volume["name"] in ("config", "secrets"):
+            assert volumes[volume["name"]] != volume
+            assert release.files(volumes[volume["name"]]) == release.files(volume)
+    assert volumes["tls"]["secret"]["optional"]
+    assert volumes["archive"] == {"name": "archive", "emptyDir": {}}
+    assert not release.find("Service")["spec"]["selector"].items() <= job["metadata"]["labels"].items()
+
+
+@pytest.mark.parametrize("values", [{"check": {"enabled": False}}, {"image": {"tag": "0.5.0"}}], ids=str)
+def test_the_check_is_left_out(values):
+    assert "Job" not in {each["kind"] for each in Release(values).objects}

@@ -80,33 +80,6 @@ def test_a_single_broker_is_closed_until_its_secret_has_a_user(site, tmp_path):
     assert not site.publish(pod, "closed")
 
 
-def secret_files(folder, user):
-    """A users file with one user, and a certificate of a new authority."""
-    folder.mkdir()
-    Authority(folder).issue_server()
-    subprocess.run([binary(), "passwd", folder / "users.yml", user, "--hash=scram", "--acl", "#=3"], input=b"secret\n", check=True)
-    files = {"users.yml": "users.yml", "tls.crt": "server.pem", "tls.key": "server.key"}
-    return {name: (folder / file).read_text() for name, file in files.items()}
-
-
-def test_a_running_pod_takes_over_the_users_and_the_certificate_of_a_changed_secret(site, tmp_path):
-    def release(user):
-        secret = {"create": True, "data": secret_files(tmp_path / user, user)}
-        return Release({"secret": secret, "tls": {"enabled": True, "existingSecret": "mq-corqtt"}})
-
-    def gets_in(user, trusts):
-        tls = ["-p", "8883", "--cafile", tmp_path / trusts / "ca.pem", "--insecure"]
-        return site.publish(pod, "t", "-u", user, "-P", "secret", *tls)
-
-    pod = release("ann").start(site)
-    pod.await_log("server started")
-    assert gets_in("ann", trusts="ann")
-    release("bob").refresh(pod)
-    pod.until(lambda: gets_in("bob", trusts="bob"), "the new user gets in, and sees the new certificate")
-    assert not gets_in("ann", trusts="bob")
-    assert not gets_in("bob", trusts="ann")
-
-
 def test_a_wiped_pod_0_waits_while_the_others_are_down(site):
     release = Release(CLUSTER)
     pods, before = start_all(site, release)

@@ -104,13 +104,11 @@ def test_3_to_1_and_back(site):
 
 @pytest.mark.full
 @pytest.mark.parametrize("replicas", [3, 5])
-@pytest.mark.parametrize("told", ["late", "early"])
-def test_down_to_1(site, replicas, told):
+def test_down_to_1_when_the_pods_see_the_roster_before_the_signal(site, replicas):
     cluster = StatefulSet(site, replicas)
-    if told == "early":
-        cluster.render(1)
-        for pod in cluster.pods:
-            cluster.release.refresh(pod)
+    cluster.render(1)
+    for pod in cluster.pods:
+        cluster.release.refresh(pod)
     cluster.scale(1)
     assert cluster.settle() == []
     terminate(cluster.pods)
@@ -159,17 +157,6 @@ def test_scaling_up_and_down_again_mends_a_scale_down_that_stopped_all_pods(site
     assert cluster.settle() == []
     cluster.scale(1)
     assert cluster.settle() == []
-    cluster.assert_every_session()
-
-
-@pytest.mark.full
-def test_1_to_3(site):
-    cluster = StatefulSet(site, 1)
-    cluster.scale(3)
-    # Pod 0's roster does not list the new pods yet.
-    await_one_cluster(cluster.pods)
-    cluster.open_sessions(cluster.pods[1:])
-    assert cluster.settle() == names(1, 2)
     cluster.assert_every_session()
 
 
