@@ -87,8 +87,9 @@ def log_in(operator, pod="mq-corqtt-0"):
 
 
 def await_members(operator, count):
-    """The cluster lists no other member, dead or alive."""
+    """The cluster lists no other member, dead or alive. Needs `log_in`."""
     operator.await_pods(count)
+    operator.run("kubectl exec -i mq-corqtt-0 -- corqtt ctl login < admin.password")
     operator.box.wait_until(f"test $(kubectl exec mq-corqtt-0 -- corqtt ctl nodes | grep -c ^mq-corqtt-) = {count}")
 
 
@@ -228,6 +229,7 @@ def test_upgrade_from_the_previous_chart(operator, current, previous, mode):
 @MANUAL.runs("Scale the cluster", "Enlarge the volumes")
 def test_scale_up_and_down_and_enlarge_the_volumes(operator):
     with installed(operator, f"{CLUSTER} --set persistence.size=0.5Gi") as ledger:
+        log_in(operator)
         before = operator.pods()
         assert "--cascade=orphan" in operator.refused_upgrade("--set persistence.size=10Gi")
         operator.terminal.run(*MANUAL["Enlarge the volumes"])
@@ -291,7 +293,6 @@ def test_back_up_and_restore(operator):
             operator.terminal.run(restore)
         await_members(operator, 3)
         ledger.check("the restore")
-        operator.run("kubectl exec -i mq-corqtt-2 -- corqtt backup - --user=admin < admin.password > /dev/null")
 
 
 @MANUAL.runs("--skip-tests")

@@ -8,6 +8,8 @@ authorization: {mode: AlwaysAllow}
 clusterDNS: [10.77.0.1]
 clusterDomain: cluster.local
 resolvConf: ""
+# A changed Secret or ConfigMap reaches the pods after this time, instead of after a minute.
+syncFrequency: 15s
 # A box may have no cgroup controllers, and shares the machine's disk.
 cgroupDriver: cgroupfs
 cgroupsPerQOS: false
