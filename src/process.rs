@@ -51,7 +51,7 @@ fn main_of(builder: Builder, edges: Edges) -> ExitCode {
     let args = match args::parse(std::env::args_os().skip(1)) {
         Ok(args) => args,
         Err(error) => {
-            eprintln!("corqtt: {error}");
+            logging::write_stderr(&error.to_string());
             return ExitCode::from(2);
         }
     };
@@ -76,7 +76,7 @@ fn main_of(builder: Builder, edges: Edges) -> ExitCode {
         Ok(settings) => settings,
         Err(error) => {
             for problem in error.problems() {
-                eprintln!("corqtt: {problem}");
+                logging::write_stderr(&problem.to_string());
             }
             return ExitCode::from(error.exit_code());
         }
@@ -117,7 +117,7 @@ fn serve(builder: Builder, edges: Edges, args: &Args, settings: &ExtendedSetting
     settings.log_notices();
     if !settings.log.console || settings.log.level < settings::Level::Warn {
         for warning in &settings.access_warnings {
-            logging::write_stderr(&format!("WARNING: {warning}"));
+            logging::write_stderr_at(log::Level::Warn, &format!("WARNING: {warning}"));
         }
     }
     let notifier = Arc::new(Notifier::from_environment());
@@ -138,6 +138,7 @@ fn serve(builder: Builder, edges: Edges, args: &Args, settings: &ExtendedSetting
     };
     let code = match builder.launch(settings, Form::Whole, edges, Some(process)) {
         Ok(broker) => {
+            keep_name(settings);
             let context = Context {
                 program: &program,
                 args,
@@ -160,6 +161,17 @@ fn serve(builder: Builder, edges: Edges, args: &Args, settings: &ExtendedSetting
     code
 }
 
+/// Lets the next start find the data under another host name, if systemd has given the working directory to this service.
+fn keep_name(settings: &Settings) {
+    let (own, here) = (std::env::var_os("STATE_DIRECTORY"), std::env::current_dir());
+    let mut own = own.iter().flat_map(std::env::split_paths);
+    if here.is_ok_and(|here| own.any(|folder| folder.canonicalize().is_ok_and(|it| it == here)))
+        && let Err(error) = settings::kept_name::note(settings)
+    {
+        log::warn!(error:% = error; "cannot write data/.node-name, so under another host name the broker would begin empty; set cluster.node-name");
+    }
+}
+
 /// Runs `corqtt store`. No broker may be using the store.
 fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
     outcome::print_warnings();
@@ -170,7 +182,7 @@ fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
 }
 
 fn fail(error: impl Display) -> ExitCode {
-    eprintln!("corqtt: {error:#}");
+    logging::write_stderr(&format!("{error:#}"));
     ExitCode::FAILURE
 }
 
@@ -214,7 +226,11 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context
             break;
         }
         log::info!("reading files again (SIGHUP)");
-        reload(&mut watcher);
+        let outcomes = reload(&mut watcher);
+        let refused = outcomes.iter().filter_map(Outcome::cause);
+        let errors = refused.filter(|(_, awaits_restart)| !awaits_restart);
+        let errors = String::from_iter(errors.map(|(why, _)| format!("{why}\n")));
+        context.notifier.reloaded(&errors);
     }
     drop(requests);
     let drain_max = context.settings.limits.drain_timeout;
@@ -233,7 +249,7 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context
 
 /// Reads every reloadable file again. If a file is invalid, its previous contents stay in force.
 fn reload(broker: &Broker, watcher: &mut Watcher<'_>, context: &Context<'_>) -> Vec<Outcome> {
-    // systemd considers a node that waits for its cluster to be starting, and must not get READY=1 from a reload
+    // the status of a node that waits for its cluster must not become "serving"
     let is_serving = broker.is_serving();
     if is_serving {
         context.notifier.reloading();

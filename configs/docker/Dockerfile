@@ -29,8 +29,10 @@ COPY --from=build --chown=1000:1000 /out/empty /etc/corqtt/users
 COPY configs/*.yml /etc/corqtt/examples/
 COPY configs/auth /etc/corqtt/examples/auth
 COPY configs/docker/corqtt.yml /etc/corqtt/corqtt.yml
-# The only variable: any other would override the same key in a settings file that the operator mounts.
+# The only CORQTT_ variable: any other would override the same key in a settings file that the operator mounts.
 ENV CORQTT_CONF=/etc/corqtt/corqtt.yml
+# Where `corqtt ctl` saves its login.
+ENV XDG_CONFIG_HOME=/data/.config
 USER 1000:1000
 # The broker's default paths begin with data/, so they are on the volume too.
 WORKDIR /

@@ -223,6 +223,15 @@ def test_a_saved_login_manages_users_and_goes_to_its_own_broker_only(spawn, tmp_
     ctl.run("users", "--token-file", tmp_path / "token", status=4)
 
 
+def test_a_login_that_cannot_be_saved_changes_no_password(spawn, tmp_path):
+    dashboard_command("passwd", tmp_path / "users.json", "admin", "--must-change", stdin=PASSWORD)
+    broker = spawn(conf=yaml.safe_dump({"dashboard": {"users-file": str(tmp_path / "users.json"), "require-login": True}}))
+    (tmp_path / "no-folder").touch()
+    refusal = Ctl(tmp_path / "no-folder").run("login", url(broker), stdin=f"{PASSWORD}\nthe first try\n", status=1).stderr
+    assert "the password is unchanged" in refusal and "XDG_CONFIG_HOME" in refusal
+    assert "changed the password" in Ctl(tmp_path).run("login", url(broker), stdin=f"{PASSWORD}\nthe second try\n").stderr
+
+
 def test_contexts_serve_several_brokers_and_an_initial_password_is_changed(spawn, tmp_path):
     ctl = Ctl(tmp_path)
     for name in ("staging", "production"):

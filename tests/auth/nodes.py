@@ -46,9 +46,10 @@ class Nodes:
         folder.mkdir(exist_ok=True)
         return folder / "users.yml"
 
-    def spawn(self, place):
+    def spawn(self, place, **settings):
         auth = {"way": 1, "datasource": "file", "conf-path": str(self.file(place))}
-        return self.cluster.spawn(place, more={"auth": auth, "dashboard": {"tokens-file": str(self._directory / "tokens")}})
+        more = {"auth": auth, "dashboard": {"tokens-file": str(self._directory / "tokens")}}
+        return self.cluster.spawn(place, more=more, **settings)
 
     def join(self, text):
         place = len(self.cluster.nodes)
@@ -90,7 +91,10 @@ class Nodes:
 
     def await_all(self, name, password, *, admit):
         for place in range(len(self.cluster.nodes)):
-            eventually(lambda place=place: self.admits(place, name, password) == admit, f"node{place + 1} agrees on {name}")
+            self.await_one(place, name, password, admit=admit)
+
+    def await_one(self, place, name, password, *, admit):
+        eventually(lambda: self.admits(place, name, password) == admit, f"node{place + 1} agrees on {name}")
 
     def close(self):
         self.cluster.kill()

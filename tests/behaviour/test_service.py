@@ -7,7 +7,7 @@ import subprocess
 import threading
 import time
 
-from harness import V5, Deadline
+from harness import DEADLINE, V5, Deadline
 from harness.broker import binary
 from harness.client import World
 
@@ -131,3 +131,35 @@ def test_settings_that_became_wrong_are_told_at_a_reload(spawn):
     line = broker.await_line("settings stay as they were")
     assert "unknown key mqtt.limits.queue-message" in line
     broker.stop()
+
+
+def test_the_unit_learns_what_a_reload_has_refused(spawn, manager, tmp_path):
+    env = {"NOTIFY_SOCKET": manager.path, "RUNTIME_DIRECTORY": str(tmp_path)}
+    broker, answer = spawn(conf="mqtt:\n  limits:\n    connect-rate: 700\n", env=env), tmp_path / "reload-errors"
+    first = broker.conf.read_text()
+
+    def reload_with(line):
+        answer.unlink(missing_ok=True)
+        broker.conf.write_text(first.replace("connect-rate: 700", line))
+        broker.reload()
+        await_text(answer, "")
+        return answer.read_text()
+
+    assert "unknown key mqtt.limits.conect-rate" in reload_with("conect-rate: 700")
+    # a key that waits for a restart is no error
+    assert reload_with("connect-rate: 800") == ""
+
+
+def test_only_lines_for_the_journal_have_a_priority(tmp_path):
+    def first_and_last(is_journal, *flags):
+        with (tmp_path / "output").open("w") as output:
+            file = os.fstat(output.fileno())
+            env = {"JOURNAL_STREAM": f"{file.st_dev}:{file.st_ino + (not is_journal)}"}
+            subprocess.run([binary(), *flags], stdout=output, stderr=output, env=env, cwd=tmp_path, timeout=DEADLINE, check=False)
+        lines = (tmp_path / "output").read_text().splitlines()
+        return lines[0][:3], lines[-1][:3]
+
+    fails_late = ("--auth-way=username", "--auth-ds=file", "--auth-path=missing.yml")
+    assert first_and_last(True, *fails_late) == ("<6>", "<3>")
+    assert "<" not in "".join(first_and_last(False, *fails_late))
+    assert first_and_last(True, "--conf=missing.yml") == ("<3>", "<3>")

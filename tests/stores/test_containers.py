@@ -62,3 +62,14 @@ def test_the_raft_directory_of_another_name_is_reported(spawn, tmp_path):
     in_folder = ("env", f"--chdir={tmp_path}")
     broker = spawn(level="info", prefix=in_folder, arguments=("--storage-way=memory", "--node-name=new"))
     broker.await_line("WARN", "Raft directory", "data/old/raft")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="a host name of its own needs root")
+@pytest.mark.parametrize("is_service", [True, False])
+def test_a_service_keeps_its_store_under_another_host_name(spawn, tmp_path, is_service):
+    """A working directory that systemd has not given to one service may be shared by the brokers of several hosts."""
+    for host in ("old", "new"):
+        prefix = ("unshare", "--uts", "sh", "-c", f'hostname {host} && cd {tmp_path} && exec "$@"', "sh")
+        env = {"STATE_DIRECTORY": str(tmp_path)} if is_service else {}
+        spawn(level="info", prefix=prefix, env=env, arguments=("--storage-way=redb",)).stop()
+    assert {store.parent.name for store in tmp_path.glob("data/*/corqtt.redb")} == ({"old"} if is_service else {"old", "new"})

@@ -457,7 +457,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     Ok(sources)
 }
 
-/// Resets systemd's watchdog for as long as every shard answers, and throughout a drain.
+/// Resets systemd's watchdog for as long as every shard answers, and throughout a start and a drain.
 async fn watch_over(queries: Arc<ShardQueries>, notifier: Arc<Notifier>, within: Duration) {
     // reset at least twice per watchdog timeout, as sd_watchdog_enabled(3) recommends, with a margin for slow shards
     let every = (within / 2).saturating_sub(ANSWER_MAX).max(within / 4);
@@ -465,15 +465,15 @@ async fn watch_over(queries: Arc<ShardQueries>, notifier: Arc<Notifier>, within:
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        // do not check the shards in a drain: they stop one by one, and the drain has its own deadline
+        // shards may be reading a large store before they serve, and stop one by one in a drain, which has its own deadline
         match queries.phase() {
-            Phase::Joining | Phase::Serving => match queries.snapshot().await {
+            Phase::Serving => match queries.snapshot().await {
                 Ok(_) => notifier.alive(),
                 Err(silent) => {
                     log::error!("not resetting the service manager's watchdog: {silent}")
                 }
             },
-            Phase::Draining | Phase::Over => notifier.alive(),
+            Phase::Joining | Phase::Draining | Phase::Over => notifier.alive(),
         }
     }
 }

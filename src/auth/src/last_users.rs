@@ -12,7 +12,7 @@ use corqtt_settings::side_file::read_text;
 use super::passwd::checksum::FIRST_USER;
 use super::passwd::document::Document;
 use super::passwd::edit::{self as file, Entries};
-use super::passwd::replace;
+use super::passwd::{is_read_only, replace};
 
 const FILE_NAME: &str = "last-users.yml";
 
@@ -90,7 +90,8 @@ impl LastUsers {
             return (Entries::new(), false);
         };
         let last = self.read();
-        let overrides = missed(&document, last.as_ref());
+        // the broker has changed nothing in a read-only file, so its earlier versions lack nothing
+        let overrides = missed(&document, last.as_ref().filter(|_| !is_read_only(path)));
         if document.is_unedited() && overrides.is_empty() {
             self.keep(text, last.as_ref());
             return (overrides, false);
@@ -100,7 +101,6 @@ impl LastUsers {
             Ok(text) => document.marked_as_edited(text),
             Err(_) => return (overrides, false),
         };
-        // a read-only file is compared again at each reload
         let is_written =
             edited != text && file::replace_if_unchanged(path, text, &edited).unwrap_or(false);
         if overrides.is_empty() {

@@ -18,6 +18,8 @@ use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_settings::side_file::{self, Comments};
 use corqtt_settings::subcommand;
 use corqtt_topics::acl::Permission;
+use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
+use rustix::io::Errno;
 
 use super::file_rules::read_access;
 use super::fingerprint;
@@ -262,6 +264,14 @@ pub(super) fn check_folder(path: &Path) -> anyhow::Result<()> {
     let made = tempfile::tempfile_in(directory_of(&behind_links(path)));
     made.map(drop)
         .with_context(|| format!("cannot write beside {}", path.display()))
+}
+
+/// Whether this process may not replace the file, as in a Kubernetes Secret. A full disk does not count.
+pub(super) fn is_read_only(path: &Path) -> bool {
+    let path = behind_links(path);
+    let folder = access(directory_of(&path), Access::WRITE_OK);
+    matches!(folder, Err(Errno::ROFS | Errno::ACCESS | Errno::PERM))
+        || statvfs(&path).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 /// Replaces the file in one step. It keeps its owner and mode; a new one is for its owner only. A link keeps pointing at it.

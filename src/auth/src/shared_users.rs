@@ -4,6 +4,8 @@
 //! A user who was ever changed has a record in the cluster, which counts instead of the file's entry. A node finds the edits of
 //! its file by comparing it with its [`Baseline`], and turns them into records. A stored password that was replaced or deleted is
 //! *retired*, and is not taken from a file again. A copy of a file that `init` or a node has written earlier holds no edit.
+//!
+//! No node writes a read-only file, so each change of it is the operator's, even one that goes back to an earlier version.
 
 mod baseline;
 mod merge;
@@ -16,6 +18,7 @@ use corqtt_cluster::Proposer;
 
 use super::passwd::document::Document;
 use super::passwd::edit::{Entries, Entry};
+use super::passwd::is_read_only;
 
 use baseline::{Baseline, Seen};
 use merge::{Ignored, Sides};
@@ -84,14 +87,16 @@ impl SharedUsers {
     /// Compares `text`, the users file at `path`, with the baseline and the records.
     pub(super) fn merge(&mut self, path: &Path, text: &str) -> Result<Merged, String> {
         let (file, recorded) = (parse(path, text)?, records::users(&self.cluster)?);
+        let is_read_only = is_read_only(path);
+        let written_up_to = if is_read_only { 0 } else { self.progress };
         let baseline = self
             .baseline
-            .get_or_insert_with(|| Baseline::first(&file, &recorded, self.progress));
+            .get_or_insert_with(|| Baseline::first(&file, &recorded, written_up_to));
         let names = file.users().map(|(name, _)| name);
         let names = names.chain(recorded.keys().map(String::as_str));
         let names: BTreeSet<String> = names.chain(baseline.names()).map(Into::into).collect();
         let mut merged = Merged {
-            is_old: is_old_copy(&file, baseline, &recorded, &self.cluster),
+            is_old: !is_read_only && is_old_copy(&file, baseline, &recorded, &self.cluster),
             ..Merged::default()
         };
         for name in names {
@@ -118,6 +123,7 @@ impl SharedUsers {
                 file: &in_file,
                 seen,
                 record,
+                is_read_only,
             };
             let is_retired = |password: &str| {
                 !file.restores_users() && Retired::of(&self.cluster, &name).has(password)

@@ -2,7 +2,7 @@
 //! `--check`: validates the settings, and prints what would run with them.
 
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use corqtt_admin::Http;
@@ -13,8 +13,8 @@ use corqtt_events as events;
 use corqtt_events::kafka;
 use corqtt_redis::Connector;
 use corqtt_settings::{
-    ExtendedSettings, Level, Limit, Settings, SettingsError, StorageSync, StorageWay,
-    without_secrets,
+    ExtendedSettings, Level, Limit, OPTIONAL_DIRS, Settings, SettingsError, StorageSync,
+    StorageWay, without_secrets,
 };
 use corqtt_tls as tls;
 use corqtt_transport::websocket::Origins;
@@ -30,18 +30,50 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
 /// warnings.
 #[must_use]
 pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (String, u8) {
-    let problems: Vec<String> = match read {
+    let (unchecked, problems): (Vec<String>, Vec<String>) = match read {
         Ok(settings) => match read_files(settings, corqtt_node::missing_here(settings)) {
             Ok((auth, bridge)) => return (would_run(settings, auth.as_ref(), bridge.as_ref()), 0),
-            Err(problems) => problems,
+            Err(problems) => {
+                let folders = unmounted_folders();
+                (problems.into_iter()).partition(|text| names_file_below(text, &folders))
+            }
         },
-        Err(error) => error.problems().iter().map(ToString::to_string).collect(),
+        Err(error) => {
+            let problems = error.problems().iter().map(ToString::to_string);
+            (Vec::new(), problems.collect())
+        }
     };
-    let mut text = String::from("corqtt would not start:\n");
-    for problem in problems {
+    let mut text = String::from(match problems.is_empty() {
+        true => "corqtt has found no error, but could not read all files:\n",
+        false => "corqtt would not start:\n",
+    });
+    for problem in &problems {
         text += &format!("  {problem}\n");
     }
-    (text, 1)
+    for problem in unchecked {
+        text += &format!("  not checked: {problem}\n");
+    }
+    (text, u8::from(!problems.is_empty()))
+}
+
+/// Those of the optional folders that are missing or empty. An empty volume of Kubernetes has entries that begin with `..`.
+fn unmounted_folders() -> Vec<PathBuf> {
+    let listed = std::env::var_os(OPTIONAL_DIRS).unwrap_or_default();
+    let is_empty = |folder: &PathBuf| match folder.read_dir() {
+        Ok(entries) => {
+            (entries.flatten()).all(|entry| entry.file_name().as_encoded_bytes().starts_with(b".."))
+        }
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    let folders = std::env::split_paths(&listed).flat_map(std::path::absolute);
+    folders.filter(is_empty).collect()
+}
+
+fn names_file_below(problem: &str, folders: &[PathBuf]) -> bool {
+    let words = problem.split([' ', ':', ',', ';', '"', '(', ')']);
+    let paths = words.filter(|word| word.contains('/'));
+    (paths.flat_map(std::path::absolute))
+        .any(|path| folders.iter().any(|folder| path.starts_with(folder)))
 }
 
 /// Reads the files that the settings name. The error has their problems, behind the `errors` that are known already.

@@ -147,7 +147,10 @@ impl Logins {
                 Durability::Synced,
             )
         };
-        write().with_context(|| format!("cannot write {}", path.display()))?;
+        let file = path.display();
+        write().map_err(|error| {
+            anyhow!("cannot write {file}: {error}; set XDG_CONFIG_HOME to a writable folder")
+        })?;
         Ok(path)
     }
 }

@@ -6,7 +6,6 @@
 
 use std::env;
 use std::ffi::OsStr;
-use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -14,6 +13,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
+use std::{fs, io};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -26,6 +26,9 @@ const STOP_SLACK: Duration = Duration::from_secs(10);
 /// How often a slow start extends systemd's start timeout, each time by `START_EXTENSION`.
 const START_EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 const START_EXTENSION: Duration = Duration::from_secs(60);
+
+/// In the unit's `RuntimeDirectory`. `ExecReload` of configs/corqtt.service waits for it, and fails unless it is empty.
+const RELOAD_ERRORS: &str = "reload-errors";
 
 /// Sends notifications to systemd.
 #[derive(Debug)]
@@ -102,6 +105,25 @@ impl Notifier {
     /// Reports that the start or a reload has finished.
     pub fn ready(&self, status: &str) {
         self.send(&format!("READY=1\nSTATUS={status}"));
+    }
+
+    /// Changes the text that `systemctl status` shows.
+    #[doc(hidden)]
+    pub fn status(&self, status: &str) {
+        self.send(&format!("STATUS={status}"));
+    }
+
+    /// Reports what a reload has refused, one line for each. No message to systemd can fail a reload, so they go into a file.
+    #[doc(hidden)]
+    pub fn reloaded(&self, errors: &str) {
+        let folders = env::var_os("RUNTIME_DIRECTORY").filter(|_| self.to.is_some());
+        for folder in folders.iter().flat_map(env::split_paths) {
+            let file = folder.join(RELOAD_ERRORS);
+            let new = file.with_extension("new");
+            if let Err(error) = fs::write(&new, errors).and_then(|()| fs::rename(&new, &file)) {
+                log::warn!(file:% = file.display(), error:% = error; "the service manager was not told the result of the reload");
+            }
+        }
     }
 
     /// Reports that a reload has begun. [`Notifier::ready`] reports its end.

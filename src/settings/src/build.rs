@@ -25,7 +25,6 @@ use self::storage::redis;
 use super::choices::BridgeWay;
 use super::compared::Compared;
 use super::error::Problem;
-use super::in_force;
 use super::layers::{Named, Sources, Values};
 use super::value::Value;
 use super::view::View;
@@ -33,6 +32,7 @@ use super::{
     BridgeSettings, ExtendedSettings, Notice, Program, Settings, SettingsError, StoredQueueLimits,
     shared_addresses,
 };
+use super::{in_force, kept_name};
 
 impl Sources<'_> {
     /// Builds the settings. `problems` are those that were found while the sources were read.
@@ -68,7 +68,7 @@ impl Builder<'_> {
     pub(super) fn settings(mut self) -> Result<ExtendedSettings, SettingsError> {
         self.warn_of_unused();
         let node_name = self.node_name();
-        let storage = self.storage(&node_name);
+        let storage = self.storage(&self.data_folder(&node_name));
         let mut auth = self.auth();
         let mut sources = self.sources(&mut auth);
         let blocks = self.values.items("mqtt.listeners");
@@ -186,12 +186,19 @@ impl Builder<'_> {
 
     fn node_name(&mut self) -> String {
         let Some(name) = self.values.text("cluster.node-name") else {
-            return self.host_name.to_owned();
+            return kept_name::of_member().unwrap_or_else(|| self.host_name.to_owned());
         };
         if !is_node_name(&name) {
             self.refuse("cluster.node-name", format_args!("{name:?} is not a node name; expected up to 128 letters, digits, dots, dashes and underscores, with no dot or dash first"));
         }
         name
+    }
+
+    /// The folder in `data/` that is the default of `storage-path`.
+    fn data_folder(&self, node_name: &str) -> String {
+        let follows_host = self.values.named("cluster.node-name").is_none() && !self.is_clustered();
+        let kept = follows_host.then(kept_name::read).flatten();
+        kept.unwrap_or_else(|| node_name.to_owned())
     }
 
     fn bridge(&mut self) -> Option<BridgeSettings> {

@@ -156,7 +156,7 @@ impl Sources<'_> {
             };
             if let Some(index) = index {
                 values.take_scalar(index, text, Origin::Variable(name.clone()), problems);
-            } else if of_comqtt.is_none() {
+            } else if of_comqtt.is_none() && name != crate::OPTIONAL_DIRS {
                 report_unknown(name, notices, problems);
             }
         }

@@ -26,6 +26,8 @@ mod error;
 mod events;
 mod extended;
 mod in_force;
+#[doc(hidden)]
+pub mod kept_name;
 mod layers;
 mod nearest;
 mod paths;
@@ -605,6 +607,10 @@ impl Settings {
         }
     }
 }
+
+/// The variable that lists folders which `--check` may find empty. It is no setting.
+#[doc(hidden)]
+pub const OPTIONAL_DIRS: &str = "CORQTT_CHECK_OPTIONAL_DIRS";
 
 /// The host name if it is a valid node name, otherwise `corqtt`.
 pub fn host_name() -> String {

@@ -12,6 +12,7 @@ pub(super) struct Sides<'a> {
     pub(super) file: &'a Entry,
     pub(super) seen: &'a Seen,
     pub(super) record: Option<&'a Recorded>,
+    pub(super) is_read_only: bool,
 }
 
 pub(super) struct Outcome {
@@ -42,21 +43,30 @@ impl fmt::Display for Ignored {
 }
 
 pub(super) fn merge(sides: &Sides<'_>, is_retired: impl FnOnce(&str) -> bool) -> Outcome {
-    let Sides { file, seen, record } = *sides;
+    let Sides {
+        file,
+        seen,
+        record,
+        is_read_only,
+    } = *sides;
     let current = record.map_or(&seen.entry, |record| &record.entry);
-    // nodes that propose the same edit each give its record a new version
+    // Nodes that propose the same edit each give its record a new version. But a read-only file may have a version that the
+    // cluster has taken back since.
     let has_news = record.is_some_and(|record| record.version != seen.version)
-        && !is_same(current, &seen.entry);
+        && (is_read_only || !is_same(current, &seen.entry));
     let is_edited = !is_same(file, &seen.entry);
     let (entry, ignored) = match present(file) {
         _ if !is_edited || is_same(file, current) => (current.clone(), None),
+        None if has_news && is_read_only => (current.clone(), Some(Ignored::Conflict)),
         // The other nodes keep an empty entry, so that `corqtt passwd --delete` can still be run on each of them.
         None => (Some(User::default()), None),
         Some(_) if has_news => (current.clone(), Some(Ignored::Conflict)),
         Some(user) => match user.password.as_deref() {
             stored if stored == password(current) => (file.clone(), None),
             // a file that cannot be written keeps a password that the cluster has replaced
-            Some(stored) if Some(stored) == password(&seen.entry) || is_retired(stored) => {
+            Some(stored)
+                if Some(stored) == password(&seen.entry) || !is_read_only && is_retired(stored) =>
+            {
                 let with_current = |current: &User| User {
                     password: current.password.clone(),
                     ..user.clone()
@@ -146,6 +156,7 @@ mod tests {
                     version: record.is_some().into(),
                 },
                 record: record.as_ref(),
+                is_read_only: false,
             };
             let mut outcome = merge(&sides, |password| password == "retired");
             outcome.replaced_passwords.dedup();
@@ -159,6 +170,37 @@ mod tests {
                 (is_new, retires, ignored),
                 "{case:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_change_of_a_read_only_file_counts_unless_the_node_has_missed_one() {
+        // file, baseline at version 1, record => entry
+        let cases = [
+            ("retired", "b", ("b", 1), "retired"),
+            ("retired", "", ("", 1), "retired"),
+            ("", "a", ("a", 1), ""),
+            ("a", "a", ("b", 1), "b"),
+            ("a x", "a", ("b", 1), "b x"),
+            ("retired", "a", ("a", 3), "a"),
+            ("retired", "", ("", 3), ""),
+            ("", "a", ("a", 3), "a"),
+        ];
+        for case @ (file, seen, (recorded, version), counts) in cases {
+            let sides = Sides {
+                file: &entry(file),
+                seen: &Seen {
+                    entry: entry(seen),
+                    version: 1,
+                },
+                record: Some(&Recorded {
+                    entry: entry(recorded),
+                    version,
+                }),
+                is_read_only: true,
+            };
+            let outcome = merge(&sides, |password| password == "retired");
+            assert!(is_same(&outcome.entry, &entry(counts)), "{case:?}");
         }
     }
 }

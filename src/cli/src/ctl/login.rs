@@ -54,6 +54,9 @@ pub(super) fn log_in(ctl: &mut Context, user: &str) -> Result<()> {
     let checked = ctl.until(|| ctl.get("/api/v1/mqtt/stat/online").map(Progress::Done));
     match (checked, password) {
         (Err(error), Some(old)) if exit::status(&error) == Some(403) => {
+            // a login that cannot be saved must not cost the old password
+            let saved = Logins::read()?.write();
+            saved.context("the password is unchanged")?;
             let new = change_password(ctl, &old)?;
             ctl.login.token = Some(ctl.client.log_in(user, &new)?);
         }

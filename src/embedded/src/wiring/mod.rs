@@ -11,6 +11,8 @@ mod broker;
 mod departure;
 mod hook_set;
 mod inboxes;
+#[cfg(feature = "full")]
+mod joining;
 mod node;
 mod reload;
 #[cfg(feature = "full")]

@@ -28,6 +28,7 @@ use corqtt_store::{self as store, StoreThread};
 use corqtt_tls::ListenerCertificates;
 
 use super::inboxes::{await_restore, open_to_clients};
+use super::joining::Joining;
 use super::node::{Node, ToCluster};
 
 /// What a node runs while it starts.
@@ -271,7 +272,7 @@ impl Node<'_> {
         &self,
         admin: &AdminThread,
         mqtt_bridges: Arc<MqttBridges>,
-        joining: mpsc::Receiver<()>,
+        mut joining: Joining,
         announce: impl FnOnce() + Send + 'static,
     ) -> anyhow::Result<()> {
         let Some(proposer) = self.cluster.as_ref().map(Cluster::proposer) else {
@@ -285,8 +286,7 @@ impl Node<'_> {
             .and_then(|cluster| cluster.server_reference.clone());
         let (inboxes, serving) = (self.inboxes.clone(), admin.serving());
         let open = move || {
-            // an error means that the node will never join, or is stopping
-            if joining.recv().is_ok() {
+            if joining.wait(&proposer) {
                 await_restore(&inboxes);
                 open_to_clients(&inboxes);
                 mqtt_bridges.name_cluster();

@@ -28,6 +28,8 @@ use corqtt_shards::{Config, Driven, Listener, NodeState, Place, Probe};
 use super::broker::Broker;
 use super::hook_set::HookSet;
 use super::inboxes::{await_restore, open_to_clients};
+#[cfg(feature = "full")]
+use super::joining::Joining;
 use super::node::{Node, ToCluster};
 #[cfg(feature = "full")]
 use super::services::Startup;
@@ -140,8 +142,6 @@ impl Broker {
             #[cfg(feature = "full")]
             drop(startup.attempt);
             announce();
-            // until now, systemd's start timeout keeps being extended
-            drop(start_extension);
         };
         #[cfg(not(feature = "full"))]
         announce();
@@ -158,6 +158,7 @@ impl Broker {
                 (&notifier, process.map(|process| process.log)),
                 hooks.map(|hooks| hooks.monitor),
             )?;
+            let joining = Joining::new(joining, notifier, start_extension);
             node.open_when_joined(&admin, mqtt_bridges.clone(), joining, announce)?;
             Some(admin)
         };

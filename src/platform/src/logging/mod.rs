@@ -11,6 +11,7 @@
 mod clock;
 mod file;
 mod format;
+mod journal;
 mod writer;
 
 #[cfg(test)]
@@ -111,7 +112,8 @@ fn logger(
                 .map_err(|error| LogError::File { path, error })
         })
         .collect::<Result<Vec<_>, _>>()?;
-    let outputs = Outputs::new(console, files, settings.format);
+    let mut outputs = Outputs::new(console, files, settings.format);
+    outputs.is_console_journal = journal::is_behind(io::stdout());
     let (queue, handle) = writer::start(outputs, writer::LINES_MAX).map_err(LogError::Thread)?;
     let log_format = settings.format;
     let logger = Builder::new()
@@ -185,7 +187,14 @@ impl io::Write for Stdout {
 
 /// Writes a line to stderr, bypassing the log. Unlike `eprintln!`, it does not panic if stderr is on a full disk.
 pub fn write_stderr(text: &str) {
-    let _ = writeln!(io::stderr(), "corqtt: {text}");
+    write_stderr_at(log::Level::Error, text);
+}
+
+/// As [`write_stderr`], with the level that systemd's journal gives the line.
+#[doc(hidden)]
+pub fn write_stderr_at(level: log::Level, text: &str) {
+    let prefix = journal::is_behind(io::stderr()).then(|| journal::prefix(level));
+    let _ = writeln!(io::stderr(), "{}corqtt: {text}", prefix.unwrap_or_default());
 }
 
 /// The panic payload for a fatal error that is not a bug. The thread must have logged the reason already.

@@ -14,7 +14,7 @@ use log::{Level, Record};
 
 use super::clock;
 use super::file::RotatingFile;
-use super::format;
+use super::{format, journal};
 
 /// The queue's capacity in lines. Most lines have about a hundred bytes, and the longest a few tens of KiB.
 pub(super) const LINES_MAX: usize = 4096;
@@ -201,6 +201,7 @@ impl LogFile {
 pub(super) struct Outputs {
     /// Must return [`io::ErrorKind::WouldBlock`] instead of blocking, so that a stalled console does not delay the files.
     console: Option<Box<dyn Write + Send>>,
+    pub(super) is_console_journal: bool,
     /// Lines for the console that were not written yet.
     buffer: Vec<u8>,
     /// Lines that the console lost because `buffer` was full, and that are not reported yet.
@@ -217,6 +218,7 @@ impl Outputs {
     ) -> Self {
         Self {
             console,
+            is_console_journal: false,
             buffer: Vec::new(),
             console_lost: 0,
             files,
@@ -227,7 +229,7 @@ impl Outputs {
     fn take(&mut self, level: Level, line: &[u8]) {
         if self.console.is_some() {
             if self.buffer.len() < CONSOLE_BYTES_MAX {
-                self.buffer.extend_from_slice(line);
+                self.buffer_for_console(level, line);
             } else {
                 self.console_lost += 1;
             }
@@ -239,6 +241,13 @@ impl Outputs {
         {
             output.file.take(line);
         }
+    }
+
+    fn buffer_for_console(&mut self, level: Level, line: &[u8]) {
+        if self.is_console_journal {
+            self.buffer.extend(journal::prefix(level).bytes());
+        }
+        self.buffer.extend_from_slice(line);
     }
 
     /// Writes the buffered lines to all outputs, and reports files that have begun to fail.
@@ -261,8 +270,8 @@ impl Outputs {
         }
         for error in errors {
             if self.console.is_some() {
-                self.buffer
-                    .extend(self.own_line(Level::Error, &error).into_bytes());
+                let line = self.own_line(Level::Error, &error);
+                self.buffer_for_console(Level::Error, line.as_bytes());
             } else {
                 super::write_stderr(&error);
             }
@@ -300,7 +309,7 @@ impl Outputs {
         let message =
             format!("{console_lost} log lines are missing here, because nobody read this console");
         let line = self.own_line(Level::Warn, &message);
-        self.buffer.extend_from_slice(line.as_bytes());
+        self.buffer_for_console(Level::Warn, line.as_bytes());
         console_lost
     }
 

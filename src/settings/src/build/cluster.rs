@@ -32,15 +32,19 @@ fn source_address(seed: &Address) -> Option<IpAddr> {
 }
 
 impl Builder<'_> {
+    pub(super) fn is_clustered(&self) -> bool {
+        let cluster = ClusterSettings::read(self.values);
+        !cluster.members.is_empty()
+            || cluster.raft_bootstrap != RaftBootstrap::No
+            || self.values.has_cluster_block
+    }
+
     /// `None` outside cluster mode. Seeds in `members`, a `raft-bootstrap` other than false, or a `cluster` block in
     /// the file switch that mode on.
     pub(super) fn cluster(&mut self) -> Option<ClusterSettings> {
         let values = self.values;
         let mut cluster = ClusterSettings::read(values);
-        let is_on = !cluster.members.is_empty()
-            || cluster.raft_bootstrap != RaftBootstrap::No
-            || values.has_cluster_block;
-        if !is_on {
+        if !self.is_clustered() {
             let idle = values
                 .all_named()
                 .filter(|(row, _)| row.is_for_clusters() && row.unused.is_none())

@@ -29,7 +29,7 @@ impl Builder<'_> {
         Some(replicas)
     }
 
-    pub(super) fn storage(&mut self, node_name: &str) -> StorageSettings {
+    pub(super) fn storage(&mut self, folder: &str) -> StorageSettings {
         let values = self.values;
         let addresses: Vec<Address> = values.get("redis.sentinel.addrs");
         let sentinels = values
@@ -40,8 +40,7 @@ impl Builder<'_> {
             self.problems.push(Problem::new(text));
         }
         let mut storage = StorageSettings {
-            path: (values.path("storage-path"))
-                .unwrap_or_else(|| Path::new("data").join(node_name)),
+            path: (values.path("storage-path")).unwrap_or_else(|| Path::new("data").join(folder)),
             ..View::read(values)
         };
         if values.named("storage-way").is_none()
