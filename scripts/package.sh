@@ -94,6 +94,13 @@ git ls-files -z configs ':!configs/debian' | xargs -0 cp --parents --target-dire
 
 tar --create --directory="$work/$triple" --transform="s/^release/$name/" --sort=name --mtime="@$SOURCE_DATE_EPOCH" \
   --owner=0 --group=0 --numeric-owner --mode=u+w,go=rX release | gzip -9 --no-name >"$made/$name.tar.gz"
+gzip -9 --no-name >"$files/changelog.Debian.gz" <<END
+corqtt ($version-1) unstable; urgency=medium
+
+  * Built from commit $commit. CHANGELOG.md lists the changes.
+
+ -- $(sed -n 's/^maintainer = "\(.*\)"$/\1/p' Cargo.toml)  $(date -u -R -d "@$SOURCE_DATE_EPOCH")
+END
 CARGO_TARGET_DIR=$work cargo-deb --quiet --locked --package corqtt --no-build --no-strip --no-dbgsym "${for_target[@]}" \
   --deb-version "$version-1" --output "$made/" >/dev/null
 
