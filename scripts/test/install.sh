@@ -107,6 +107,19 @@ install_helm_and_compose() {
   fi
 }
 
+# Argument: the folder that gets it. CoreDNS cannot share an environment with the rest.
+install_kubernetes() {
+  if [ ! -x "$1/dns/bin/coredns" ]; then
+    if ! command -v micromamba >/dev/null; then
+      echo "Kubernetes comes from conda-forge. Install micromamba, then run the tests again." >&2
+      return 1
+    fi
+    micromamba create --yes --quiet --prefix "$1/k8s" --channel conda-forge \
+      kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd
+    micromamba create --yes --quiet --prefix "$1/dns" --channel conda-forge coredns
+  fi
+}
+
 install_cargo_deny() {
   if ! command -v cargo-deny >/dev/null; then
     micromamba create --yes --quiet --prefix "$TARGET/tools/deny" --channel conda-forge cargo-deny=0.19

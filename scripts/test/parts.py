@@ -23,6 +23,7 @@ PARTS = {
     **{name: (f"soak/{name}",) for name in SOAKS},
     "library": ("library",),
     "package": ("package/package",),
+    "hosts": ("hosts",),
     "cargo-install": ("package/package-cargo-install",),
     **{name: (f"mutants/{name}",) for name in MUTANT_JOBS},
 }

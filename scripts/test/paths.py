@@ -15,6 +15,8 @@ MQTTJS = TARGET / "test-mqttjs"
 APPLICATIONS = TARGET / "test-applications"
 MYSQL = TARGET / "test-mysql"
 DEPLOY_TOOLS = TARGET / "test-deploy"
+# The root file system of the stage hosts, and its Kubernetes.
+HOSTS = TARGET / "test-hosts"
 JS_LINTERS = TARGET / "test-linters"
 # Runs the broker for arm64 under emulation.
 ARM64_BINARY = TARGET / "test-arm64/corqtt"

@@ -16,14 +16,14 @@ import machine
 import tools
 from job import Job, Load, Package
 from passes import FULL_PASSES
-from paths import ARM64_BINARY, DEPLOY_TOOLS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
+from paths import ARM64_BINARY, DEPLOY_TOOLS, HOSTS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, replay, simulate
 from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
 
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
-FULL_ONLY = ("applications", "package", "rust-api", "upgrade", "arm64", "fuzz", "mutants")
+FULL_ONLY = ("applications", "package", "hosts", "rust-api", "upgrade", "arm64", "fuzz", "mutants")
 # The scripts, and into how many jobs each is split.
 MUTANTS = {"mutants": 1, "crash-mutants": 1, "simulation-mutants": 2, "replication-mutants": 1}
 MUTANT_JOBS = {
@@ -405,6 +405,16 @@ def package_tests() -> Job:
     variant, selection = Variant(build="dist"), ["-k", "not cargo_install"]
     job = pytest("package", variant, needs=needs, load=Load.EXCLUSIVE, arguments=selection, workers=0)
     return dataclasses.replace(job, name="package", env={**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY})
+
+
+@stage
+def hosts(_full: bool) -> Iterator[Job]:
+    """the package, the image, Compose and the chart, on real systemd, Docker and Kubernetes in namespaces; needs root"""
+    needs = [tools.PREVIOUS, tools.HOSTS_ROOT, tools.KUBERNETES, tools.NSPAWN, tools.CARGO_DEB, tools.DPKG_DEV, tools.LINTIAN]
+    job = pytest("hosts", Variant(), needs=needs, load=Load.EXCLUSIVE, workers=0)
+    env = {**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY, "CORQTT_TEST_ROOT": HOSTS / "root", "CORQTT_TEST_KUBERNETES": HOSTS}
+    skip = machine.without_root() or machine.without_git()
+    yield dataclasses.replace(job, name="hosts", needs=[] if skip else job.needs, env=env, skip=skip)
 
 
 @stage

@@ -8,7 +8,19 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from job import Job, Load, Package
-from paths import APPLICATIONS, CERTIFICATES, DEPLOY_TOOLS, JS_LINTERS, LATEST_RELEASE, MQTTJS, MYSQL, PREVIOUS_BINARY, ROOT, VENV
+from paths import (
+    APPLICATIONS,
+    CERTIFICATES,
+    DEPLOY_TOOLS,
+    HOSTS,
+    JS_LINTERS,
+    LATEST_RELEASE,
+    MQTTJS,
+    MYSQL,
+    PREVIOUS_BINARY,
+    ROOT,
+    VENV,
+)
 
 INSTALL = ROOT / "scripts/test/install.sh"
 # Every cargo command takes the same flags, so that all share one build of the dependencies.
@@ -50,6 +62,7 @@ CURL = debian("curl", "curl")
 DEBOOTSTRAP = debian("debootstrap", "debootstrap")
 DPKG_DEV = debian("dpkg-dev", "dpkg-shlibdeps")
 E2FSPROGS = debian("e2fsprogs", "mkfs.ext4")
+EATMYDATA = debian("eatmydata", "eatmydata")
 FAKETIME = Package("libfaketime", lambda: any(Path("/usr/lib").glob("*/faketime/libfaketime.so.1")))
 HAPROXY = debian("haproxy", "haproxy", service="haproxy")
 INFLUXDB = debian("influxdb", "influxd", service="influxdb")
@@ -57,12 +70,14 @@ IPROUTE = debian("iproute2", "ip")
 JDK = debian("default-jdk-headless", "javac")
 JQ = debian("jq", "jq")
 KCAT = debian("kcat", "kcat")
+LINTIAN = debian("lintian", "lintian")
 MARIADB = debian("mariadb-server", "mariadbd", service="mariadb")
 MAVEN = debian("maven", "mvn")
 MOSQUITTO = debian("mosquitto", "mosquitto_passwd", service="mosquitto")
 MOSQUITTO_CLIENTS = debian("mosquitto-clients", "mosquitto_pub")
 NFTABLES = debian("nftables", "nft")
 NGINX = debian("nginx-light", "nginx", service="nginx")
+NSPAWN = debian("systemd-container", "systemd-nspawn")
 OPENSSL = debian("openssl", "openssl")
 PGBOUNCER = debian("pgbouncer", "pgbouncer", service="pgbouncer")
 POSTGRESQL = Package("postgresql", lambda: any(Path("/usr/lib/postgresql").glob("*/bin/initdb")), "postgresql")
@@ -112,6 +127,8 @@ HELM_AND_COMPOSE = Job(
     Load.SETUP,
     optional="Helm and Docker Compose come from conda-forge and need micromamba",
 )
+HOSTS_ROOT = Job("hosts-root", ["tests/hosts/root.sh", HOSTS / "root"], Load.SETUP, [DEBOOTSTRAP, EATMYDATA])
+KUBERNETES = Job("kubernetes", [INSTALL, "kubernetes", HOSTS], Load.SETUP)
 CARGO_DENY = Job("cargo-deny", [INSTALL, "cargo_deny"], Load.SETUP, optional="the licence check needs micromamba or cargo-deny")
 CARGO_DEB = Job("cargo-deb", [INSTALL, "cargo_deb"], Load.COMPILER)
 SEMVER_CHECKS = Job("cargo-semver-checks", [INSTALL, "semver_checks"], Load.COMPILER)

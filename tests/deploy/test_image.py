@@ -7,10 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from deploy.containers import DOCKERFILE, Image
-from deploy.nodes import await_one_cluster, foundings
 from harness.broker import ROOT
 
 LOGIN = ("-u", "ann", "-P", "secret")
@@ -70,22 +67,3 @@ def test_compose_accepts_its_file():
     services = compose()["services"].values()
     assert [service["read_only"] for service in services] == [True] * 3
     assert all(service["environment"]["CORQTT_BIND_IP"] == service["networks"]["cluster"]["ipv4_address"] for service in services)
-
-
-@pytest.mark.full
-def test_the_services_of_the_compose_file_form_one_cluster(site):
-    secret = site.folder / "cluster-secret"
-    secret.write_text(os.urandom(32).hex())
-    services, nodes = compose()["services"], []
-    for place, (name, service) in enumerate(services.items()):
-        volumes = {volume["target"]: site.volume(volume["source"]) for volume in service["volumes"]}
-        mounts = volumes | {f"/run/secrets/{each['source']}": secret for each in service["secrets"]}
-        env = service["environment"] | {"CORQTT_BIND_IP": site.network.host(place)}
-        nodes.append(site.start(place, hostname=f"{place}c0ffee", names=[name], mounts=mounts, writable=volumes, env=env))
-    await_one_cluster(nodes)
-    assert foundings(site) == 1
-    assert nodes[0].run(*services["node1"]["healthcheck"]["test"][1:]).returncode == 0
-    add_user(nodes[0], "/etc/corqtt/users/users.yml")
-    for node in nodes:
-        node.until(lambda node=node: site.publish(node, f"from/{node.place}", *LOGIN), "the new user gets in")
-    assert site.receives(nodes[2], "from/0", *LOGIN)

@@ -68,19 +68,20 @@ RUN_BY = {
     "cargo build --release": "docs/test_readme.py",
     "scripts/three-node.sh": "docs/test_readme.py",
     "python3 presence.py localhost 1883": "events/test_topics.py",
-    "dpkg --purge corqtt": "package/test_packages.py",
+    "docker compose up --detach --wait NODE": "hosts/test_image.py",
+    "dpkg --purge corqtt": "hosts/test_package.py",
+    "journalctl -u corqtt -p err": "hosts/test_package.py",
+    "systemctl status corqtt": "hosts/test_package.py",
     "sha256sum --check": "package/test_packages.py",
     "helm template": "deploy/chart.py",
     "kill -9": "crash",
 }
 CANNOT_RUN = {
-    "docker compose up --detach --wait NODE": "the tests have no Docker daemon",
-    "docker kill --signal=HUP": "the tests have no Docker daemon",
+    "docker kill --signal=HUP": "the page warns against it",
     "helm rollback": "the tests have no Kubernetes",
     "helm uninstall": "the tests have no Kubernetes",
     "kubectl rollout restart": "the tests have no Kubernetes",
     "kubectl scale": "the tests have no Kubernetes",
-    "journalctl -u corqtt": "the tests have no systemd",
 }
 DECLARED = {*WITHOUT_A_BROKER, *ON_A_STOPPED_STORE, *ON_A_CLUSTER, *TRACES, *LOGINS, *TRIALS, *RUN_BY, *CANNOT_RUN}
 

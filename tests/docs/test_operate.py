@@ -18,10 +18,10 @@ TROUBLESHOOTING, OPERATIONS, CTL = Examples("troubleshooting.md"), Examples("ope
 MONITORING, CLUSTER, CONTAINERS = Examples("monitoring.md"), Examples("cluster.md"), Examples("containers.md")
 STORAGE, BACKUP, DAMAGE = Examples("storage.md"), Examples("backup.md"), Examples("damage.md")
 
-OPERATIONS.cannot_run("Run under systemd", "the tests have no systemd; machines.py runs the unit's command as the unit says")
+OPERATIONS.run_by("Run under systemd", "hosts/test_package.py::test_the_package_takes_over_from_a_unit_that_was_installed_by_hand")
 OPERATIONS.cannot_run("dpkg -i", "the servers have no dpkg database; upgrade/test_rolling.py replaces their binaries in that order")
-CONTAINERS.cannot_run("docker build", "the tests have no Docker daemon; deploy/containers.py runs what the Dockerfile describes")
-CONTAINERS.cannot_run("docker compose", "the tests have no Docker daemon; deploy/test_image.py starts the compose file's services")
+CONTAINERS.run_by("docker build", "hosts/test_image.py::test_a_year_of_one_container")
+CONTAINERS.run_by("docker compose", "hosts/test_image.py::test_a_year_of_compose")
 CONTAINERS.cannot_run("helm ", "the tests have no Kubernetes; deploy/test_pods.py and test_scaling.py start the rendered pods")
 
 # Stands in for the next release's package, with the binary under test.
@@ -86,7 +86,7 @@ def test_a_user_that_is_added_in_the_container_gets_in(tmp_path):
         terminal = stack.enter_context(Terminal(network.prefix(0), tmp_path, {"PATH": PATH}))
         enter = f"nsenter --target={container.process.pid} --mount --root --wd --setuid=1000 --setgid=1000"
         terminal.run(f'docker() {{ [ "$1 $2 $3" = "exec -i corqtt" ] && {enter} "${{@:4}}"; }}')
-        terminal.run(*CONTAINERS["docker exec"], repeat="mosquitto_pub")
+        terminal.run(*CONTAINERS["docker exec -i corqtt"], repeat="mosquitto_pub")
 
 
 @pytest.mark.full

@@ -17,7 +17,7 @@ LISTENERS = Examples("listeners.md")
 ACCESS = Examples("access.md")
 SOURCES = Examples("auth-sources.md")
 TENANTS = Examples("tenants.md")
-LOGIN.cannot_run("docker exec", "the tests have no Docker daemon")
+LOGIN.run_by("docker exec", "hosts/test_image.py::test_a_year_of_one_container")
 ANN = "-u ann -P change-me"
 TYPED_TWICE = "another password\n" * 2
 RELOADED = "grep 'users read again of=dashboard' /var/lib/service.log"

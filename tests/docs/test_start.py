@@ -13,10 +13,9 @@ INSTALL, PI = Examples("install.md"), Examples("raspberry-pi.md")
 MOSQUITTO, COMQTT = Examples("migrating-from-mosquitto.md"), Examples("migrating-from-comqtt.md")
 
 INSTALL.run_by("cargo-deb", "package/test_packages.py::test_the_packages_are_built_as_the_manual_says")
-INSTALL.run_by("dpkg -i", "package/test_packages.py::test_the_deb_installs_serves_and_upgrades_in_a_clean_root")
+INSTALL.run_by("dpkg -i", "hosts/test_package.py::test_the_package_is_installed_as_the_manual_says")
 INSTALL.run_by("Tarball", "package/test_packages.py::test_the_tarball_serves_a_publish")
 INSTALL.run_by("Cargo", "package/test_packages.py::test_cargo_install_from_git_serves_a_publish")
-INSTALL.cannot_run("docker cp", "the tests have neither a Docker daemon nor Kubernetes")
 PI.cannot_run("--arch=arm64", "a dist build for arm64 takes too long; the stage arm64 tests a quicker build")
 PI.cannot_run("dpkg -i", "the tests have no arm64 system to install the package on")
 COMQTT.run_by(

@@ -172,5 +172,6 @@ def joining(cgroup):
 
 def is_first_in_its_namespace(pid):
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        return any(line.startswith("NSpid:") and line.endswith("\t1") for line in Path(f"/proc/{pid}/status").read_text().split("\n"))
+        status = Path(f"/proc/{pid}/status").read_text().splitlines()
+        return any(line.startswith("NSpid:") and line.endswith("\t1") for line in status)
     return False

@@ -27,5 +27,11 @@ class Release:
         output("git", "checkout", "--quiet", "--detach", (ROOT / "scripts/latest-release").read_text().strip(), cwd=folder)
         return cls(folder, binary)
 
+    def build_package(self, folder):
+        """Returns the .deb that scripts/package.sh makes of the binary."""
+        output(self.tree / "scripts/package.sh", f"--binary={self.binary}", f"--output={folder}")
+        (package,) = folder.glob("*.deb")
+        return package
+
     def copy_to(self, box):
         shutil.copytree(self.tree / "configs", box.path(self.clone) / "configs", dirs_exist_ok=True)
