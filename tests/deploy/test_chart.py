@@ -108,11 +108,9 @@ def test_scaling_restarts_no_pod():
 
 def services(values):
     """The type and the ports of each Service for clients, by what follows the release's name."""
-    found = (each for each in Release(values).objects if each["kind"] == "Service")
-    return {
-        each["metadata"]["name"].removeprefix("mq-corqtt"): [each["spec"]["type"], *(port["port"] for port in each["spec"]["ports"])]
-        for each in found
-    }
+    specs = {each["metadata"]["name"]: each["spec"] for each in Release(values).objects if each["kind"] == "Service"}
+    found = {name: [spec["type"], *(port["port"] for port in spec["ports"])] for name, spec in specs.items()}
+    return {name.removeprefix("mq-corqtt"): service for name, service in found.items()}
 
 
 @pytest.mark.parametrize(
@@ -133,8 +131,8 @@ def test_annotations_and_references_follow_the_ports():
     annotated = {key: {"annotations": {key: "yes"}} for key in ("mqtt", "ws", "dashboard", "headless")}
     annotated["mqtt"]["type"] = "LoadBalancer"
     release = Release(EVERYTHING | {"service": annotated, "allowAnonymous": False})
-    for name, keys in {"mq-corqtt": ["mqtt"], "mq-corqtt-internal": ["dashboard", "ws"], "mq-corqtt-headless": ["headless"]}.items():
-        assert sorted(release.find("Service", name)["metadata"]["annotations"]) == keys
+    for suffix, keys in {"": ["mqtt"], "-internal": ["dashboard", "ws"], "-headless": ["headless"]}.items():
+        assert sorted(release.find("Service", f"mq-corqtt{suffix}")["metadata"]["annotations"]) == keys
     for each in (*map(release.find, ("Ingress", "HTTPRoute", "Certificate")), release.find("Pod", "mq-corqtt-test")):
         assert "mq-corqtt-internal" in yaml.safe_dump(each["spec"])
 

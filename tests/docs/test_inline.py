@@ -73,15 +73,15 @@ RUN_BY = {
     "journalctl -u corqtt -p err": "hosts/test_package.py",
     "systemctl status corqtt": "hosts/test_package.py",
     "sha256sum --check": "package/test_packages.py",
-    "helm template": "deploy/chart.py",
+    "helm history": "hosts/test_chart.py",
+    "helm rollback": "hosts/test_chart.py",
+    "helm uninstall": "hosts/test_chart.py",
+    "kubectl rollout restart": "hosts/test_chart.py",
+    "kubectl scale": "hosts/test_chart.py",
     "kill -9": "crash",
 }
 CANNOT_RUN = {
     "docker kill --signal=HUP": "the page warns against it",
-    "helm rollback": "the tests have no Kubernetes",
-    "helm uninstall": "the tests have no Kubernetes",
-    "kubectl rollout restart": "the tests have no Kubernetes",
-    "kubectl scale": "the tests have no Kubernetes",
 }
 DECLARED = {*WITHOUT_A_BROKER, *ON_A_STOPPED_STORE, *ON_A_CLUSTER, *TRACES, *LOGINS, *TRIALS, *RUN_BY, *CANNOT_RUN}
 

@@ -22,7 +22,17 @@ OPERATIONS.run_by("Run under systemd", "hosts/test_package.py::test_the_package_
 OPERATIONS.cannot_run("dpkg -i", "the servers have no dpkg database; upgrade/test_rolling.py replaces their binaries in that order")
 CONTAINERS.run_by("docker build", "hosts/test_image.py::test_a_year_of_one_container")
 CONTAINERS.run_by("docker compose", "hosts/test_image.py::test_a_year_of_compose")
-CONTAINERS.cannot_run("helm ", "the tests have no Kubernetes; deploy/test_pods.py and test_scaling.py start the rendered pods")
+for key in ("docker cp", "docker exec -it"):
+    CONTAINERS.run_by(key, "hosts/test_image.py::test_a_year_of_one_container")
+for test, keys in {
+    "test_install_change_a_setting_mistype_one_and_evict_a_pod": ("Helm chart", "Change settings", "Reach the broker from outside"),
+    "test_scale_up_and_down_and_enlarge_the_volumes": ("Scale the cluster", "Enlarge the volumes"),
+    "test_grow_from_a_single_broker_to_a_cluster": ("Grow from a single broker to a cluster",),
+    "test_back_up_and_restore": ("Back up and restore", "kubectl debug", "exec -it mq-corqtt-0"),
+    "test_helm_template_applied_twice": ("--skip-tests",),
+}.items():
+    for key in keys:
+        CONTAINERS.run_by(key, f"hosts/test_chart.py::{test}")
 
 # Stands in for the next release's package, with the binary under test.
 PACKAGE = """mkdir -p package/DEBIAN package/usr/bin

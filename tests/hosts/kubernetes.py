@@ -115,7 +115,9 @@ class Operator(contextlib.ExitStack):
         return self.refusal(f"helm upgrade mq {CHART} --reuse-values {flags}")
 
     def state(self):
-        objects = self.get("deployments,statefulsets,services,configmaps,secrets --selector 'app.kubernetes.io/instance=mq,!app.kubernetes.io/component'")
+        """The brokers' pods, and the release's objects without those of the check."""
+        selector = "app.kubernetes.io/instance=mq,app.kubernetes.io/component!=check"
+        objects = self.get(f"deployments,statefulsets,services,configmaps,secrets --selector {selector}")
         return self.pods(), [(each["metadata"]["uid"], each.get("spec"), each.get("data")) for each in objects["items"]]
 
     def pods(self):

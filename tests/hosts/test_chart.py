@@ -81,7 +81,7 @@ def log_in(operator, pod="mq-corqtt-0"):
     (read,), (use,) = MANUAL["kubectl debug"], MANUAL["exec -it mq-corqtt-0"]
     logs = "kubectl logs --selector app.kubernetes.io/name=corqtt --prefix --tail=-1"
     (owner,) = set(re.findall(r"^\[pod/([\w-]+)/.*initial-password", operator.run(logs), re.MULTILINE))
-    first = operator.terminal.run(read.replace("POD", owner), typed="").split()[-1]
+    first = operator.terminal.run(read.replace("POD", owner)).split()[-1]
     operator.terminal.run(use.replace("mq-corqtt-0", pod), typed=f"{first}\n{ADMIN_PASSWORD}\n{ADMIN_PASSWORD}\n")
     operator.write("admin.password", f"{ADMIN_PASSWORD}\n")
 
@@ -133,7 +133,8 @@ def test_install_change_a_setting_mistype_one_and_evict_a_pod(operator):
         }.items():
             assert named in operator.refused_upgrade(flags)
         assert "levle" in operator.refusal(f"helm rollback mq {refused}")
-        assert ledger.check("wrong settings") == 0
+        operator.run(f"helm rollback mq {refused - 1}")
+        assert (operator.state(), ledger.check("wrong settings")) == (before, 0)
         evict(operator, "mq-corqtt-1")
         ledger.check("an eviction")
 
@@ -186,7 +187,8 @@ def test_rotate_the_secrets_of_users_certificate_and_cluster(operator):
     old_client = renew("bob")
     old, new = "1" * 64, "2" * 64
     apply("cluster", f"--from-literal=secret={old}")
-    operator.install("--set mode=cluster,cluster.existingSecret=cluster,secret.existingSecret=files,tls.enabled=true,tls.existingSecret=files")
+    named = "cluster.existingSecret=cluster,secret.existingSecret=files,tls.existingSecret=files"
+    operator.install(f"--set mode=cluster,tls.enabled=true,{named}")
     with ledger_of(operator) as ledger:
         before = operator.pods()
         operator.run(old_client(hosts(operator)[0]))
