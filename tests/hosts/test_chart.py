@@ -254,11 +254,12 @@ def test_scale_up_and_down_and_enlarge_the_volumes(operator):
         ledger.check("scaling up")
 
         operator.run("kubectl scale statefulset/mq-corqtt --replicas=0")
-        operator.await_pods(0)
+        operator.run("kubectl wait pods --selector app.kubernetes.io/name=corqtt --for=delete --timeout=4m")
         operator.run("kubectl scale statefulset/mq-corqtt --replicas=3")
         operator.await_pods(3)
         ledger.check("kubectl scale to 0 and back")
-        operator.upgrade("--set replicaCount=5")
+        assert "conflict" in operator.attempt(f"helm upgrade mq {CHART} --reuse-values --set replicaCount=5").stderr
+        operator.upgrade("--set replicaCount=5 --force-conflicts")
         await_members(operator, 5)
         ledger.check("Helm's scaling after kubectl's")
 
