@@ -258,8 +258,7 @@ def test_scale_up_and_down_and_enlarge_the_volumes(operator):
         operator.run("kubectl scale statefulset/mq-corqtt --replicas=3")
         operator.await_pods(3)
         ledger.check("kubectl scale to 0 and back")
-        assert "conflict" in operator.attempt(f"helm upgrade mq {CHART} --reuse-values --set replicaCount=5").stderr
-        operator.upgrade("--set replicaCount=5 --force-conflicts")
+        operator.upgrade("--set replicaCount=5")
         await_members(operator, 5)
         ledger.check("Helm's scaling after kubectl's")
 
