@@ -51,6 +51,7 @@ def nodes(tmp_path):
         yield nodes
 
 
+@pytest.mark.full
 def test_a_rollback_applies_and_a_node_that_has_missed_it_undoes_nothing(nodes):
     nodes.expect(FIRST, 2)
     nodes[2].stop()

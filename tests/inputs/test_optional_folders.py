@@ -12,7 +12,7 @@ from harness.broker import binary
 TLS = {"server-cert": "volume/tls.crt", "server-key": "volume/tls.key"}
 SETTINGS = {
     "users": {"auth": {"way": 1, "datasource": "file", "conf-path": "volume/users.yml"}},
-    "mqtt-certificate": {"mqtt": {"tls": TLS}},
+    "mqtt-certificate": {"mqtt": {"listeners": [{"kind": "tls", "address": ":8883", "tls": TLS}]}},
     "dashboard-certificate": {"dashboard": {"tls": TLS}},
     "cluster-secret": {"cluster": {"members": ["127.0.0.1:7947"], "secret-file": "volume/secret"}},
     "tokens": {"dashboard": {"tokens-file": "volume/tokens"}},

@@ -26,7 +26,7 @@ use super::choices::BridgeWay;
 use super::compared::Compared;
 use super::error::Problem;
 use super::layers::{Named, Sources, Values};
-use super::value::Value;
+use super::value::{Value, is_node_name};
 use super::view::View;
 use super::{
     BridgeSettings, ExtendedSettings, Notice, Program, Settings, SettingsError, StoredQueueLimits,
@@ -214,15 +214,4 @@ impl Builder<'_> {
         };
         Some(BridgeSettings { way, file })
     }
-}
-
-/// Allows 1 to 128 letters, digits, dots, dashes and underscores, with no dot or dash first, because the node name is
-/// also a directory name.
-#[must_use]
-pub fn is_node_name(name: &str) -> bool {
-    (1..=128).contains(&name.len())
-        && !name.starts_with(['.', '-'])
-        && name
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'))
 }

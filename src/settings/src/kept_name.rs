@@ -6,8 +6,8 @@ use std::{fs, io};
 
 use corqtt_port::atomic_file::{self, Durability, Ownership};
 
-use super::build::is_node_name;
 use super::unusable::is_member_directory;
+use super::value::is_node_name;
 use super::{Settings, StorageWay};
 
 const DATA: &str = "data";

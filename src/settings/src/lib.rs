@@ -61,7 +61,6 @@ use std::time::Duration;
 use crate::command_line::Args;
 use crate::view::view;
 
-pub use build::is_node_name;
 pub use choices::{
     AuthSource, AuthWay, BridgeWay, CertificateUser, GroupStrategy, Leave, LogFormat,
     MinorityPublish, OutboxFull, QueueFull, RaftBootstrap, Runtime, StorageWay, TlsVersion,
@@ -69,7 +68,7 @@ pub use choices::{
 pub use document::{help, manual, reference};
 pub use error::{Problem, SettingsError};
 pub use extended::{ExtendedSettings, StoredQueueLimits};
-pub use value::{Address, Cidr, Host, Level, Secret, without_secrets};
+pub use value::{Address, Cidr, Host, Level, Secret, is_node_name, without_secrets};
 
 #[expect(deprecated, reason = "the paths of release 0.2.0")]
 pub use crate::compat::{Missing, Part, Parts};

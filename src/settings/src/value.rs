@@ -339,6 +339,17 @@ impl fmt::Display for Address {
     }
 }
 
+/// Allows 1 to 128 letters, digits, dots, dashes and underscores, with no dot or dash first, because the node name is
+/// also a directory name.
+#[must_use]
+pub fn is_node_name(name: &str) -> bool {
+    (1..=128).contains(&name.len())
+        && !name.starts_with(['.', '-'])
+        && name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'))
+}
+
 /// Whether `text` is a host name: up to 253 letters, digits, `-`, `_` and `.`, with no `-` or `.` first. It needs a
 /// letter, or it would be a mistyped IPv4 address.
 fn is_host_name(text: &str) -> bool {
