@@ -73,3 +73,4 @@ def test_a_service_keeps_its_store_under_another_host_name(spawn, tmp_path, is_s
         env = {"STATE_DIRECTORY": str(tmp_path)} if is_service else {}
         spawn(level="info", prefix=prefix, env=env, arguments=("--storage-way=redb",)).stop()
     assert {store.parent.name for store in tmp_path.glob("data/*/corqtt.redb")} == ({"old"} if is_service else {"old", "new"})
+    assert [file.read_text() for file in tmp_path.glob("data/.node-name")] == ["old\n"] * is_service
