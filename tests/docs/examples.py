@@ -130,7 +130,7 @@ class Terminal(contextlib.ExitStack):
         self._keyboard, self._tty = (self.enter_context(io.FileIO(end)) for end in pty.openpty())
         # a background job inherits SIGINT as ignored, and bash could not trap it then
         bash = [*prefix, "env", "--default-signal=INT", "bash"]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [self._tty.fileno()]}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [self._tty.fileno()] if root else []}
         self._bash = subprocess.Popen(bash, env=env, start_new_session=True, **pipes)
         self.enter_context(self._bash)
         self.callback(self._signal, signal.SIGKILL)
@@ -220,7 +220,8 @@ class Terminal(contextlib.ExitStack):
         """Returns what follows `<` to read from the terminal at which the text waits."""
         termios.tcflush(self._tty, termios.TCIFLUSH)
         os.write(self._keyboard.fileno(), text.encode())
-        return f"&{self._tty.fileno()}"
+        # Opened by its path, it also becomes /dev/tty. A server with a root of its own does not have that path.
+        return f"&{self._tty.fileno()}" if self._root else os.ttyname(self._tty.fileno())
 
     def _begin(self, command, stdin=os.devnull):
         self._script.write_text(command.text)
