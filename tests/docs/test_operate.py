@@ -18,11 +18,21 @@ TROUBLESHOOTING, OPERATIONS, CTL = Examples("troubleshooting.md"), Examples("ope
 MONITORING, CLUSTER, CONTAINERS = Examples("monitoring.md"), Examples("cluster.md"), Examples("containers.md")
 STORAGE, BACKUP, DAMAGE = Examples("storage.md"), Examples("backup.md"), Examples("damage.md")
 
-OPERATIONS.cannot_run("Run under systemd", "the tests have no systemd; machines.py runs the unit's command as the unit says")
+OPERATIONS.run_by("Run under systemd", "hosts/test_package.py::test_the_package_takes_over_from_a_unit_that_was_installed_by_hand")
 OPERATIONS.cannot_run("dpkg -i", "the servers have no dpkg database; upgrade/test_rolling.py replaces their binaries in that order")
-CONTAINERS.cannot_run("docker build", "the tests have no Docker daemon; deploy/containers.py runs what the Dockerfile describes")
-CONTAINERS.cannot_run("docker compose", "the tests have no Docker daemon; deploy/test_image.py starts the compose file's services")
-CONTAINERS.cannot_run("helm ", "the tests have no Kubernetes; deploy/test_pods.py and test_scaling.py start the rendered pods")
+CONTAINERS.run_by("docker build", "hosts/test_image.py::test_a_year_of_one_container")
+CONTAINERS.run_by("docker compose", "hosts/test_image.py::test_a_year_of_compose")
+for key in ("docker cp", "docker exec -it"):
+    CONTAINERS.run_by(key, "hosts/test_image.py::test_a_year_of_one_container")
+for test, keys in {
+    "test_install_change_a_setting_mistype_one_and_evict_a_pod": ("Helm chart", "Change settings", "Reach the broker from outside"),
+    "test_scale_up_and_down_and_enlarge_the_volumes": ("Scale the cluster", "Enlarge the volumes"),
+    "test_grow_from_a_single_broker_to_a_cluster": ("Grow from a single broker to a cluster",),
+    "test_back_up_and_restore": ("Back up and restore", "kubectl debug", "exec -it mq-corqtt-0"),
+    "test_helm_template_applied_twice": ("--skip-tests",),
+}.items():
+    for key in keys:
+        CONTAINERS.run_by(key, f"hosts/test_chart.py::{test}")
 
 # Stands in for the next release's package, with the binary under test.
 PACKAGE = """mkdir -p package/DEBIAN package/usr/bin
@@ -86,7 +96,7 @@ def test_a_user_that_is_added_in_the_container_gets_in(tmp_path):
         terminal = stack.enter_context(Terminal(network.prefix(0), tmp_path, {"PATH": PATH}))
         enter = f"nsenter --target={container.process.pid} --mount --root --wd --setuid=1000 --setgid=1000"
         terminal.run(f'docker() {{ [ "$1 $2 $3" = "exec -i corqtt" ] && {enter} "${{@:4}}"; }}')
-        terminal.run(*CONTAINERS["docker exec"], repeat="mosquitto_pub")
+        terminal.run(*CONTAINERS["docker exec -i corqtt"], repeat="mosquitto_pub")
 
 
 @pytest.mark.full

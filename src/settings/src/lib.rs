@@ -26,6 +26,8 @@ mod error;
 mod events;
 mod extended;
 mod in_force;
+#[doc(hidden)]
+pub mod kept_name;
 mod layers;
 mod nearest;
 mod paths;
@@ -59,7 +61,6 @@ use std::time::Duration;
 use crate::command_line::Args;
 use crate::view::view;
 
-pub use build::is_node_name;
 pub use choices::{
     AuthSource, AuthWay, BridgeWay, CertificateUser, GroupStrategy, Leave, LogFormat,
     MinorityPublish, OutboxFull, QueueFull, RaftBootstrap, Runtime, StorageWay, TlsVersion,
@@ -67,7 +68,7 @@ pub use choices::{
 pub use document::{help, manual, reference};
 pub use error::{Problem, SettingsError};
 pub use extended::{ExtendedSettings, StoredQueueLimits};
-pub use value::{Address, Cidr, Host, Level, Secret, without_secrets};
+pub use value::{Address, Cidr, Host, Level, Secret, is_node_name, without_secrets};
 
 #[expect(deprecated, reason = "the paths of release 0.2.0")]
 pub use crate::compat::{Missing, Part, Parts};
@@ -605,6 +606,10 @@ impl Settings {
         }
     }
 }
+
+/// The variable that lists folders which `--check` may find empty. It is no setting.
+#[doc(hidden)]
+pub const OPTIONAL_DIRS: &str = "CORQTT_CHECK_OPTIONAL_DIRS";
 
 /// The host name if it is a valid node name, otherwise `corqtt`.
 pub fn host_name() -> String {
