@@ -139,6 +139,9 @@ mqtt:
         # as mqtt.tls.server-key
         # takes a path; default: mqtt.tls.server-key
         #server-key:
+        # PEM file with the intermediate certificates that server-cert lacks
+        # takes a path; default: none
+        #server-chain:
         # oldest TLS version accepted
         # takes 1.2, 1.3
         #min-version: 1.2
@@ -152,6 +155,10 @@ mqtt:
       # load balancers that send a PROXY header, as address ranges
       # takes a list of address ranges like 10.0.0.0/8; default: none
       #proxy-protocol-from:
+      # load balancers whose PROXY header may name a verified client certificate; each of them can log in as
+      # any user
+      # takes a list of address ranges like 10.0.0.0/8; default: none
+      #proxy-certificates-from:
       # reverse proxies whose X-Forwarded-For gives the address of a WebSocket client, as addresses or ranges
       # takes a list of address ranges like 10.0.0.0/8; default: none
       #forwarded-from:
@@ -308,7 +315,7 @@ mqtt:
     # CONNECT packets per second, with a burst of the same size; 0 = no limit
     # takes a whole number
     #connect-rate: 0
-    # time from accept to the end of CONNECT
+    # time from accept to the end of CONNECT; a TLS handshake that makes progress gets up to six times as much
     # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
     #connect-timeout: 10s
     # messages queued per session; unless this key is set, a stored session has no limit; 0 = no limit

@@ -33,11 +33,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is near its limit of connections"
       - alert: CorqttCertificateExpires
-        expr: corqtt_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: corqtt_certificate_renewal_timestamp_seconds < time()
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 30 days, or has expired"
+          summary: "{{ $labels.file }} on {{ $labels.instance }} is due for renewal, or has expired"
       - alert: CorqttStoreUnreachable
         expr: corqtt_store_unreachable == 1
         for: 1m
@@ -103,6 +103,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} admits only cached users"
+      - alert: CorqttTokenKeysStale
+        expr: corqtt_auth_stale_key_sets > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot fetch the keys of its identity provider"
       - alert: CorqttWebhookBacklogOld
         expr: corqtt_webhook_buffer_age_seconds > 300
         for: 1m

@@ -1,12 +1,18 @@
 # The password is a JSON Web Token: corqtt --auth-way=1 --auth-ds=jwt --auth-path=configs/auth/jwt.yml
 # Its claims: {"sub": "ann", "aud": "mqtt", "exp": 1900000000, "acl": {"plant/#": 3}}
 
-# Exactly one of these three:
+# At most one of these four. Without any, the keys are found at the issuer's URL.
 secret-file: /etc/corqtt/jwt.secret
 #public-key: /etc/corqtt/jwt.pem
 #jwks-file: /etc/corqtt/jwks.json
+#jwks-url: https://login.example.com/keys
 
 #issuer: https://login.example.com
 audience: mqtt  # without it, the issuer's tokens for other services log in too
 user-claim: sub
 acl-claim: acl
+
+# Rules for the roles or groups in a token:
+#roles-claim: realm_access.roles
+#roles:
+#  sensor: {"plant/%u/#": write}

@@ -74,6 +74,24 @@ install_kafka() {
   fi
 }
 
+# Argument: the folder that gets it. Maven's own downloads stay beside that folder.
+install_keycloak() {
+  if [ ! -d "$1" ]; then
+    mvn --batch-mode --quiet -Dmaven.repo.local="$1.maven" -DoutputDirectory="$1.new" \
+      -Dartifact=org.keycloak:keycloak-quarkus-dist:26.4.7:tar.gz org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy
+    tar -xf "$1.new"/*.tar.gz -C "$1.new"
+    mv "$1.new"/keycloak-*/ "$1"
+    rm -r "$1.new"
+  fi
+}
+
+# Argument: the folder that gets it, and etcd.
+install_kube_apiserver() {
+  if [ ! -x "$1/bin/kube-apiserver" ]; then
+    micromamba create --yes --quiet --prefix "$1" --channel conda-forge kubernetes-server=1.34 etcd
+  fi
+}
+
 # Argument: the folder of the applications' suite, as for the next two steps.
 install_java_clients() {
   local source=tests/applications/clients

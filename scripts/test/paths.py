@@ -14,6 +14,8 @@ VENV = TARGET / "test-venv"
 MQTTJS = TARGET / "test-mqttjs"
 APPLICATIONS = TARGET / "test-applications"
 MYSQL = TARGET / "test-mysql"
+KEYCLOAK = TARGET / "test-keycloak"
+KUBE_APISERVER = TARGET / "test-kube-apiserver"
 DEPLOY_TOOLS = TARGET / "test-deploy"
 JS_LINTERS = TARGET / "test-linters"
 # Runs the broker for arm64 under emulation.

@@ -16,7 +16,7 @@ import machine
 import tools
 from job import Job, Load, Package
 from passes import FULL_PASSES
-from paths import ARM64_BINARY, DEPLOY_TOOLS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
+from paths import ARM64_BINARY, DEPLOY_TOOLS, KUBE_APISERVER, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, replay, simulate
 from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
 
@@ -172,7 +172,8 @@ def transports(full: bool) -> Iterator[Job]:
     # test_record_size.py runs openssl.
     quick = "not nginx and not test_record_size.py"
     for variant in (Variant(2, "epoll"), *extra(full, Variant(2, "glommio"))):
-        yield pytest("transports", variant, needs=[tools.NGINX], without=full_only(full), quick=quick)
+        needs = [tools.NGINX, *([tools.HAPROXY, *NAMESPACES] if full else [])]
+        yield pytest("transports", variant, needs=needs, without=full_only(full), quick=quick)
 
 
 @stage
@@ -180,11 +181,15 @@ def auth(full: bool) -> Iterator[Job]:
     """logins and access rules, against real Redis, PostgreSQL and MariaDB, an HTTP service and files"""
     needs = [tools.REDIS, tools.POSTGRESQL, tools.PGBOUNCER, tools.MARIADB, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS]
     # Each worker starts servers of its own.
-    without, quick = [*full_only(full), "mysql8"], "test_jwt.py or test_passwd_"
+    without, quick = [*full_only(full), "mysql8", "keycloak", "kubernetes"], "test_jwt.py or test_passwd_"
     yield pytest("auth", Variant(2, "epoll"), needs=needs, without=without, workers=3, quick=quick)
     if full:
         job = pytest("auth", Variant(1, "glommio"), needs=[*needs, tools.MYSQL_8], arguments=["-m", "mysql8"], workers=2)
         yield dataclasses.replace(job, env={**job.env, "CORQTT_TEST_MYSQLD": MYSQL / "bin/mysqld"})
+        needs, selection = [tools.KEYCLOAK, tools.KUBE_APISERVER], ["-m", "keycloak or kubernetes"]
+        job = pytest("auth", Variant(2, "epoll"), needs=needs, load=Load.EXCLUSIVE, arguments=selection, workers=0)
+        env = {**job.env, "CORQTT_TEST_KUBE_APISERVER": KUBE_APISERVER / "bin/kube-apiserver"}
+        yield dataclasses.replace(job, name="auth-identity-providers", env=env)
 
 
 @stage

@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+import paths
 from job import Job, Load, Package
 from paths import APPLICATIONS, CERTIFICATES, DEPLOY_TOOLS, JS_LINTERS, LATEST_RELEASE, MQTTJS, MYSQL, PREVIOUS_BINARY, ROOT, VENV
 
@@ -106,6 +107,10 @@ QUICK_PYTHON = Job("python-packages-quick", PYTHON.command, Load.SETUP, PYTHON.n
 NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
 NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
 MYSQL_8 = Job("mysql", [INSTALL, "mysql", MYSQL], Load.SETUP, optional="MySQL 8 comes from conda-forge and needs micromamba")
+KEYCLOAK = Job("keycloak", [INSTALL, "keycloak", paths.KEYCLOAK], Load.SETUP, [JDK, MAVEN])
+KUBE_APISERVER = Job(
+    "kube-apiserver", [INSTALL, "kube_apiserver", paths.KUBE_APISERVER], Load.SETUP, optional="kube-apiserver needs micromamba"
+)
 HELM_AND_COMPOSE = Job(
     "helm-and-compose",
     [INSTALL, "helm_and_compose", DEPLOY_TOOLS],

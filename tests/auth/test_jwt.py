@@ -9,7 +9,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, eventually, may_publish
+from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, eventually, may_publish
 from auth.sources import BOTH, DENY, WRITE, Settings
 
 SECRET = "s3cret" * 11
@@ -71,6 +71,43 @@ def test_a_claim_of_the_wrong_type_is_named_in_the_log(jwt_site):
         assert reason == BAD_LOGIN and f"no valid claim {claim}" in line
 
 
+def test_a_claim_is_found_by_its_path_and_a_flat_one_wins(jwt_site):
+    site = jwt_site({"user-claim": "example.com.device.id", "acl-claim": "iot.acl", "audience": ["mqtt", "broker"]})
+    nested = {"example.com": {"device": {"id": "pump"}}, "iot": {"acl": {"a": WRITE}}, "aud": "broker"}
+    flat = {"iot.acl": json.dumps({"b": WRITE})}
+    for claims, allowed in ((nested, [True, False]), (nested | flat, [False, True]), (nested | {"iot": {}}, [False, False])):
+        client = site.connect(("pump", token(**claims)))
+        assert [may_publish(client, topic) for topic in "ab"] == allowed
+    for change in ({"example.com.device.id": "other"}, {"aud": "web"}):
+        assert site.login(("pump", token(**nested | change))) == BAD_LOGIN
+
+
+def test_a_claim_that_cannot_be_read_refuses_the_login_and_is_named(jwt_site):
+    site = jwt_site({"tenant-claim": "iot.tenant", "roles-claim": "groups"})
+    cases = [("acl", {"acl": value}) for value in (["#"], {"#": "3"}, "{not JSON", "3")]
+    cases += [("iot.tenant", {"iot": value}) for value in ("acme", {"tenant": ["acme", "bolt"]}, {"tenant": []})]
+    for claim, claims in [*cases, ("groups", {"groups": [1]})]:
+        reason, line = site.cause(("ann", token(**claims)))
+        assert reason == NOT_AUTHORIZED and f"claim {claim} cannot be read" in line, claims
+
+
+def test_roles_select_rules_of_the_file_and_follow_its_changes(jwt_site):
+    roles = {"reader": {"plant/#": "read"}, "writer": {"plant/#": "write"}, "guest": {"plant/#": "deny"}}
+    site = jwt_site({"roles-claim": "realm.roles", "roles": roles})
+
+    def connect(roles, **claims):
+        return site.connect(("ann", token(realm={"roles": roles}, **claims)))
+
+    both = connect(["reader", "writer", "unknown"], acl={"own": WRITE})
+    both.subscribe("plant/in")
+    others = [connect(roles) for roles in ("writer", "reader writer", ["writer", "guest"], [])]
+    assert [may_publish(client, "plant/a") for client in (both, *others)] == [True, True, False, False, False]
+    site.file.write_text(site.file.read_text().replace("plant/#: write", "office/#: write"))
+    site.reload()
+    eventually(lambda: may_publish(both, "office/a"), "the new rule applies")
+    assert [may_publish(both, topic) for topic in ("plant/a", "own")] == [False, True]
+
+
 def test_a_deny_that_cannot_be_read_fails_closed(jwt_site):
     site = jwt_site()
     for deny in ({"door/# ": DENY}, {"door#": DENY}, {"door/#": None}):
@@ -95,8 +132,7 @@ def test_the_rules_are_in_the_token_and_outlast_a_reload(jwt_site):
     site = jwt_site({"auth-mode": 2, "user-claim": "device", "acl-claim": "topics"}, blacklist={})
     client = site.connect(("any", token(device="d1", topics={"devices/%c/#": WRITE})), "d1")
     assert (may_publish(client, "devices/d1/a"), may_publish(client, "devices/d2/a")) == (True, False)
-    for topics in (None, ["#"], {"#": "3"}):
-        assert not may_publish(site.connect(("any", token(device="d2", topics=topics)), "d2"), "t")
+    assert not may_publish(site.connect(("any", token(device="d2")), "d2"), "t")
 
     site.list.write_text(json.dumps({"acl": [{"filters": {"devices/+/closed": DENY}}]}))
     site.reload()

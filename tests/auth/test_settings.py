@@ -41,6 +41,14 @@ def test_every_sample_passes_the_check_without_a_warning(check, tmp_path, name):
     assert "auth-mode username, acl-mode username" in report and "source.yml:" not in report
 
 
+def test_a_path_in_a_sources_file_may_begin_at_the_folder_of_the_settings(check, tmp_path):
+    text = "secret-file: ${CORQTT_CONF_DIR}/secret\nrequire-tenant: true\naudience: mqtt"
+    status, report = check("jwt", text)
+    assert status == 1 and "secret-file: cannot use" in report and "unknown key" not in report
+    (tmp_path / "secret").write_text("x" * 32)
+    assert check("jwt", text)[0] == 0
+
+
 @pytest.mark.parametrize(
     ("kind", "text", "way", "address"),
     [
@@ -69,6 +77,11 @@ def test_an_unnamed_listener_leaves_loopback_only_if_logins_are_checked(check, k
         ("http", "auth-mode: 1\nauth-url: ftp://a:top-secret@b", "source.yml:2: auth-url: expected"),
         ("http", "auth-url: https://a\ntls-ca: absent.pem", "absent.pem"),
         ("jwt", "issuer: a", "exactly one of secret-file"),
+        ("jwt", "issuer: http://localhost:9", "audience is required"),
+        ("jwt", "issuer: http://login.example\naudience: a", "source.yml:1: issuer: expected a URL with https://"),
+        ("jwt", "jwks-url: https://a:top-secret@login.example\naudience: a", "source.yml:1: jwks-url: expected a URL"),
+        ("jwt", "jwks-url: http://localhost:9\naudience: a\nbearer-token-file: top-secret", "source.yml:3: bearer-token-file"),
+        ("jwt", "secret-file: corqtt.yml\nroles: {a: {b: read}}", "roles-claim: is required"),
         ("jwt", "secret-file: top-secret", "source.yml:1: secret-file: cannot use"),
         ("file", "users: {ann: {acl: {a: reed}}}", "users.ann.acl.a: expected 0 (deny)"),
         ("file", "mosquitto-passwords: absent", "cannot read absent"),

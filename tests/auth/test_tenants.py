@@ -22,6 +22,7 @@ from harness.transport import listener
 from harness.wire import CONNACK, Wire, connect, persistent
 
 REFUSED = (BAD_LOGIN, NOT_AUTHORIZED)
+BANNED = 0x8A
 
 
 @pytest.fixture
@@ -116,6 +117,25 @@ def test_a_claim(tenant_site, tmp_path, blacklist):
     site = tenant_site(Settings("jwt", {"secret-file": str(tmp_path / "secret"), "tenant-claim": "org"}), blacklist=blacklist)
     for tenant, expected in [*CASES, ({"a": 1}, "refused")]:
         assert tenant_of(site, ("ann", token(org=tenant))) == expected, tenant
+
+
+def test_a_nested_claim_and_a_list_of_one(tenant_site, tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+    site = tenant_site(Settings("jwt", {"secret-file": str(tmp_path / "secret"), "tenant-claim": "iot.tenant"}))
+    for tenant, expected in [*CASES, (["bolt"], "bolt"), ([None], "refused"), ([["bolt"]], "refused")]:
+        assert tenant_of(site, ("ann", token(iot={"tenant": tenant}))) == expected, tenant
+
+
+@pytest.mark.parametrize("requires_tenant", [True, False])
+def test_a_ban_of_an_offline_token_user_holds_or_says_that_it_does_not(tenant_site, tmp_path, requires_tenant):
+    (tmp_path / "secret").write_text(SECRET)
+    keys = {"secret-file": str(tmp_path / "secret"), "tenant-claim": "org", "require-tenant": requires_tenant}
+    site = tenant_site(Settings("jwt", keys))
+    for kind in ("username", "client_id"):
+        answer = site.api.request("POST", "/api/v1/bans", {"kind": kind, "value": "pump"})
+        assert answer.status == (409 if requires_tenant else 200) and b"--tenant" in answer.body
+    assert "note" not in site.api.post("/api/v1/bans", {"kind": "username", "value": "pump"}, tenant="acme")
+    assert site.login(("pump", token(sub="pump", org="acme"))) == BANNED
 
 
 def test_a_certificate(tenant_site):

@@ -43,6 +43,7 @@ def test_the_protocol_level():
         ("HTTP logins", "src/admin/src/http/login/sync.rs", "STATE_FORMAT"),
         ("Buffer of a", "src/events/src/buffer/disk.rs", "FORMAT_MAX"),
         ("users-seen.json", "src/auth/src/shared_users/baseline.rs", "FORMAT"),
+        ("token-keys", "src/auth/src/source/jwt/key_file.rs", "VERSION"),
         ("stamp on a message", "shards/src/sinks/stamp.rs", "FORMAT"),
         ("corqtt_sink_progress", "src/sinks/src/progress.rs", "FORMAT"),
         ("damage.json", "src/store/src/damage/record.rs", "FORMAT"),

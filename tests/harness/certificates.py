@@ -26,15 +26,17 @@ DAY = datetime.timedelta(days=1)
 class Authority:
     """A CA with its files: `ca.pem`, and `NAME.pem` beside `NAME.key` for each certificate that it issues."""
 
-    def __init__(self, directory, name="corqtt test CA", file="ca"):
+    def __init__(self, directory, name="corqtt test CA", file="ca", *, issuer=None, days=90):
+        """With `issuer`, it is an intermediate CA."""
         self.directory = Path(directory)
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+        issuer = issuer or self
         certificate = (
-            self._builder(self._subject, self._key.public_key(), -DAY, 90 * DAY)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            issuer._builder(self._subject, self._key.public_key(), min(-1, days - 1) * DAY, days * DAY)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
             .add_extension(key_usage(signs=True), critical=True)
-            .sign(self._key, hashes.SHA256())
+            .sign(issuer._key, hashes.SHA256())
         )
         self.ca = self._write(f"{file}.pem", pem(certificate))
         self._issued = {}
@@ -50,9 +52,7 @@ class Authority:
             .not_valid_before(now + starts)
             .not_valid_after(now + ends)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
-            .add_extension(
-                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False
-            )
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
 
     def _write(self, name, data):
@@ -76,20 +76,18 @@ class Authority:
         )
         self._write(
             f"{name}.key",
-            key.private_bytes(
-                serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-            ),
+            key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
         )
         self._write(f"{name}.pem", pem(certificate))
         self._issued[name] = certificate
         return certificate.serial_number
 
-    def issue_server(self, name="server", *, rsa_bits=None, days=90):
+    def issue_server(self, name="server", *, rsa_bits=None, days=90, age_days=9):
         """A server's certificate for this machine, in place of one of that name; answers its serial number."""
         key = rsa.generate_private_key(65537, rsa_bits) if rsa_bits else None
         loopback = [ipaddress.ip_address("127.0.0.1"), ipaddress.ip_address("::1")]
         names = [x509.DNSName("localhost"), *(x509.IPAddress(each) for each in loopback)]
-        return self._issue(name, ExtendedKeyUsageOID.SERVER_AUTH, names, -9 * DAY, days * DAY, key)
+        return self._issue(name, ExtendedKeyUsageOID.SERVER_AUTH, names, -age_days * DAY, days * DAY, key)
 
     def issue_client(self, name, *, expired=False, dns_names=None):
         valid = (-3 * DAY, -DAY) if expired else (-DAY, 30 * DAY)
@@ -107,18 +105,16 @@ class Authority:
         der = made.public_bytes(serialization.Encoding.DER).replace(*raw).replace(made.signature, signature)
         self._write(f"{name}.pem", ssl.DER_cert_to_PEM_cert(der).encode())
 
-    def revoke(self, *names, file="crl.pem"):
+    def revoke(self, *names, file="crl.pem", age_days=1):
         """Writes the list of revoked certificates, with just these names on it."""
         now = datetime.datetime.now(datetime.timezone.utc)
         builder = (
             x509.CertificateRevocationListBuilder()
             .issuer_name(self._subject)
-            .last_update(now - DAY)
-            .next_update(now + 30 * DAY)
+            .last_update(now - age_days * DAY)
+            .next_update(now + (31 - age_days) * DAY)
             .add_extension(x509.CRLNumber(1), critical=False)
-            .add_extension(
-                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False
-            )
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
         for name in names:
             entry = x509.RevokedCertificateBuilder().serial_number(self._issued[name].serial_number)

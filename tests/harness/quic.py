@@ -67,10 +67,13 @@ class Stream:
 class Connection:
     """One QUIC connection, driven by a thread of its own."""
 
-    def __init__(self, address, *, authority=None, client=None, alpn="mqtt", source=("127.0.0.1", 0), ticket=None, window=WINDOW):
+    def __init__(
+        self, address, *, authority=None, client=None, alpn="mqtt", source=("127.0.0.1", 0), ticket=None, window=WINDOW, **more
+    ):
+        """`more` goes into aioquic's configuration."""
         authority = authority or certificates.authority()
         configuration = QuicConfiguration(
-            alpn_protocols=[alpn], server_name="localhost", session_ticket=ticket, max_stream_data=window
+            alpn_protocols=[alpn], server_name="localhost", session_ticket=ticket, max_stream_data=window, **more
         )
         configuration.load_verify_locations(str(authority.ca))
         if client:

@@ -470,7 +470,8 @@ def tls_cut(front):
                 peer.half_close()
                 after = yield from await_close(peer, PATIENCE)
             else:
-                after = yield from await_close(peer, front.size["timeout"] + PATIENCE)
+                # a client has three times connect-timeout to answer the broker's flight
+                after = yield from await_close(peer, 3 * front.size["timeout"] + PATIENCE)
             if after is None:
                 front.fault(f"handshake cut at byte {budget} and {way}: never closed")
 

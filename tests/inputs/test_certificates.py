@@ -6,13 +6,19 @@ import socket
 import ssl
 import subprocess
 import textwrap
+import time
 
 import pytest
+import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from harness import DEADLINE
+from harness import DEADLINE, V5
 from harness.certificates import Authority
+from harness.ctl import Ctl
+from harness.login import initial_password_file
+from harness.transport import listener
+from harness.wire import Wire
 from inputs.process import check
 
 CONF = "mqtt: {tls: {server-cert: server.pem, server-key: server.key}}"
@@ -136,9 +142,53 @@ def test_a_client_certificate_of_version_1_is_logged_with_the_command(tmp_path, 
     broker.await_line("connection refused", "version 3 is required", "openssl x509 -req")
 
 
-@pytest.mark.parametrize(("days", "warning"), [(-1, "expired on"), (29, "expires on"), (31, None)])
-def test_expiry_is_warned_of_and_has_a_metric(tmp_path, spawn, authority, days, warning):
-    authority.issue_server(days=days)
+@pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)
+def test_the_newest_revocation_list_counts(spawn, authority, order):
+    for name in ("good", "lost"):
+        authority.issue_client(name)
+    lists = {"old": authority.revoke(age_days=2).read_text(), "new": authority.revoke("lost").read_text()}
+    authority.file("crl.pem").write_text("".join(lists[name] for name in order))
+    block = listener("mtls", authority)
+    block["tls"]["crl"] = str(authority.file("crl.pem"))
+    broker = spawn(listeners=[("mtls", block)])
+
+    def log_in(name):
+        opened = authority.context(name).wrap_socket(broker.endpoint.connect(), server_hostname="localhost")
+        with contextlib.closing(Wire(None, V5, opened)) as wire:
+            wire.connect()
+
+    log_in("good")
+    with pytest.raises(ssl.SSLError, match="REVOKED"):
+        log_in("lost")
+
+
+def test_the_error_for_a_revocation_list_of_version_1_names_the_cure(tmp_path, authority):
+    openssl(tmp_path, "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout own.key -out own.pem -subj /CN=own")
+    (tmp_path / "index").touch()
+    (tmp_path / "number").write_text("01\n")
+    block = listener("mtls", authority)
+    block["tls"] |= {"ca-cert": "own.pem", "crl": "crl.pem"}
+    (tmp_path / "c.yml").write_text(yaml.safe_dump({"mqtt": {"listeners": [block]}}))
+    for cure, status in (("", 1), ("crlnumber = number\n", 0)):
+        (tmp_path / "ca.cnf").write_text(f"[ca]\ndefault_ca = own\n[own]\ndatabase = index\ndefault_md = sha256\n{cure}")
+        openssl(tmp_path, "ca -config ca.cnf -gencrl -crldays 1 -keyfile own.key -cert own.pem -out crl.pem")
+        report = check(tmp_path, "--conf=c.yml")
+        assert (report[0], "crlnumber" in report[1]) == (status, bool(status)), report[1]
+
+
+@pytest.mark.parametrize(
+    ("age_days", "days", "warning", "is_a_problem"),
+    [
+        (9, -1, "expired on", True),
+        (80, 10, "expires on", True),
+        (61, 29, "expires on", False),
+        (59, 31, None, False),
+        (0, 6, None, False),
+        (5.5, 0.5, "expires on", True),
+    ],
+)
+def test_expiry_is_warned_of_and_has_a_metric(tmp_path, spawn, authority, age_days, days, warning, is_a_problem):
+    authority.issue_server(days=days, age_days=age_days)
     broker = serve(spawn, authority)
     report = check(tmp_path, "--conf=c.yml", "--tls=:8883")
     assert report[0] == 0
@@ -147,3 +197,8 @@ def test_expiry_is_warned_of_and_has_a_metric(tmp_path, spawn, authority, days, 
     path = authority.file("server.pem")
     expiry = x509.load_pem_x509_certificate(path.read_bytes()).not_valid_after_utc.timestamp()
     assert broker.metric("corqtt_certificate_expiry_timestamp_seconds", file=path) == expiry
+    assert (broker.metric("corqtt_certificate_renewal_timestamp_seconds", file=path) < time.time()) == bool(warning)
+    ctl = Ctl(tmp_path)
+    ctl.run("login", "--url=http://{}:{}".format(*broker.http), stdin=initial_password_file(broker).read_text())
+    status = ctl.run("status", status=None)
+    assert ("renew it" in status.stdout, status.returncode) == (is_a_problem, int(is_a_problem)), status.stdout

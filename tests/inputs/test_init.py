@@ -238,7 +238,7 @@ def test_a_single_broker_keeps_its_users_through_an_old_folder_and_a_restore(tmp
         assert yaml.safe_load(users.read_text())["acl"] == {"all": "read"}
 
 
-def test_a_single_broker_runs_from_a_copied_folder_and_warns_of_its_certificate(tmp_path):
+def test_a_single_broker_runs_from_a_copied_folder_with_a_short_lived_certificate(tmp_path):
     address, site = "127." + ".".join(str(random.randrange(1, 255)) for _ in range(3)), tmp_path / "site"
     init(site, f"only={address}", "--days=10")
     folder = shutil.move(site / "only", tmp_path / "else where")
@@ -252,7 +252,7 @@ def test_a_single_broker_runs_from_a_copied_folder_and_warns_of_its_certificate(
         ctl.run(
             "login", url, "--ca-cert", folder / "ca.pem", "--wait", "--timeout=25s", stdin=(site / "admin.password").read_text()
         )
-        assert "expires within two weeks" in ctl.run("status", status=1).stdout
+        assert "renew it" not in ctl.run("status").stdout
         Authority(tmp_path)
         assert "--ca-cert" in ctl.run("status", "--wait", "--ca-cert", tmp_path / "ca.pem", status=3).stderr
 

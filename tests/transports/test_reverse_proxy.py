@@ -2,44 +2,21 @@
 """WebSocket behind a reverse proxy: `X-Forwarded-For` is believed from the addresses in `forwarded-from` only."""
 
 import contextlib
-import os
-import shutil
-import subprocess
 
 import pytest
 import yaml
 
 from api.routes import eventually
 from auth.service import Service
-from harness import V5, Deadline, unique
+from harness import V5, unique
 from harness.broker import SpawnedBroker
 from harness.login import first_login
-from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint, listener, proxy_v1, proxy_v2
 from harness.websocket import Refused, WebSocket
 from harness.wire import CONNACK, Wire, connect
+from transports.proxies import nginx
 
 PROXIES = ["127.0.0.1", "10.0.0.0/8", "fd00::/8"]
-NGINX = """
-daemon off;
-master_process off;
-pid nginx.pid;
-events {}
-http {
-    access_log off;
-    client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
-    server {
-        listen 127.0.0.1:PORT;
-        location /mqtt {
-            proxy_pass http://BROKER;
-            proxy_http_version 1.1;
-            proxy_set_header Upgrade $http_upgrade;
-            proxy_set_header Connection upgrade;
-            proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
-        }
-    }
-}
-"""
 
 
 def behind_proxies(transport="ws", **keys):
@@ -53,24 +30,6 @@ def broker():
     spawned = SpawnedBroker(listeners=[behind_proxies(), behind_proxies("wss"), balanced, ("ws", listener("ws"))], shards=2)
     yield spawned
     spawned.stop()
-
-
-@contextlib.contextmanager
-def nginx(folder, broker):
-    """Yields where its clients connect."""
-    (port,) = free_ports(1)
-    (folder / "nginx.conf").write_text(NGINX.replace("PORT", str(port)).replace("BROKER", broker.endpoint.url_host))
-    program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
-    assert program, "nginx is not installed"
-    with subprocess.Popen([program, "-p", folder, "-c", "nginx.conf", "-e", "stderr"]) as process:
-        try:
-            deadline = Deadline("nginx listens")
-            while not (folder / "nginx.pid").exists():
-                assert process.poll() is None, "nginx has ended"
-                deadline.pause()
-            yield Endpoint("ws", LOOPBACK, port)
-        finally:
-            process.kill()
 
 
 def upgrade(endpoint, *lines, source=LOOPBACK, preface=b""):

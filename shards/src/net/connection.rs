@@ -13,6 +13,7 @@ use crate::event_loop::wheel::Earliest;
 use crate::limits::announced::Announcement;
 use crate::mqtt::pending::Pending;
 use crate::slot::SessionSlot;
+use crate::socket::keep_alive;
 use crate::socket::layers::Layered;
 use crate::socket::listener::Peer;
 
@@ -120,6 +121,21 @@ impl Connection {
         let is_handshaking = self.is_handshaking();
         let layers = self.layers.as_mut().filter(|_| is_handshaking);
         layers.is_some_and(|layers| std::mem::take(&mut layers.is_answered))
+    }
+
+    /// Sets the keep-alive, and leaves the silence within it to the client.
+    pub(crate) fn set_keep_alive(&mut self, secs: u16) {
+        self.keep_alive_secs = secs;
+        if let Some(fd) = &self.fd {
+            keep_alive::allow_silence(fd, secs);
+        }
+    }
+
+    /// Closes the socket.
+    pub(crate) fn close_socket(&mut self) {
+        if let Some(fd) = self.fd.take() {
+            keep_alive::close(fd, self.keep_alive_secs);
+        }
     }
 
     /// Restarts the keep-alive timeout.

@@ -191,7 +191,7 @@ impl Connections {
         let connection = &mut self.slots[slot.index()];
         debug_assert!(connection.stage != Stage::Free);
         connection.stage = Stage::Free;
-        connection.fd = None;
+        connection.close_socket();
         connection.pending = None;
         self.take_layers(slot);
         let connection = &mut self.slots[slot.index()];

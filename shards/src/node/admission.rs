@@ -7,7 +7,7 @@
 //! connection, never per message, so shared counters and a striped lock are cheap enough.
 
 use std::hash::BuildHasher;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -18,6 +18,7 @@ use hashbrown::hash_map::Entry;
 use crate::config::Config;
 use crate::limited::Limited;
 use crate::node::connect_rate::ConnectRate;
+use crate::socket::listener::counted_address;
 
 /// The number of locks over the table of addresses.
 const STRIPES: usize = 16;
@@ -93,18 +94,6 @@ impl Addresses {
                 taken.remove();
             }
         }
-    }
-}
-
-/// The address under which a connection is counted. An IPv4-mapped address counts as IPv4, and an IPv6 address as its /64,
-/// which usually is one customer's.
-fn counted_address(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => {
-            let [a, b, c, d, ..] = address.segments();
-            Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0).into()
-        }
-        address => address,
     }
 }
 

@@ -18,12 +18,14 @@ use crate::node::holders::Holders;
 use crate::node::log_rate::Lines;
 use crate::node::shares::Shares;
 use crate::sinks::Capture;
+use crate::socket::slow_handshakes::SlowHandshakes;
 use crate::tenants::Tenants;
 
 /// What all shards of a node share: the limits on its connections, its bans and tenants, and the settings that it started with.
 #[derive(Debug)]
 pub struct NodeState {
     pub(crate) limits: ConnectionLimits,
+    pub(crate) slow_handshakes: Arc<SlowHandshakes>,
     pub(crate) bans: BanTable,
     tenants: Tenants,
     pub(crate) lines: Lines,
@@ -38,6 +40,8 @@ pub struct NodeState {
     pub(crate) options: Options,
     /// The trusted reverse proxies, by the index of each listener that has any.
     reverse_proxies: Vec<(u16, Arc<dyn ReverseProxies>)>,
+    /// The proxies that verify client certificates, each range with the index of its listener.
+    certificate_proxies: Vec<(u16, Network)>,
     pub(crate) sinks: Vec<Capture>,
     pub(crate) groups: GroupSettings,
 }
@@ -55,8 +59,14 @@ impl NodeState {
     /// The limits of `config`, with no connection counted.
     #[must_use]
     pub fn new(config: &Config) -> Self {
+        let listeners = config.listeners.iter();
+        let listeners = Vec::from_iter(listeners.map(|each| (&*each.id, each.connections_max)));
         Self {
             limits: ConnectionLimits::new(config),
+            slow_handshakes: Arc::new(SlowHandshakes::new(
+                config.limits.connections_max,
+                &listeners,
+            )),
             bans: BanTable::default(),
             tenants: Tenants::new(config.nodes > 0),
             lines: Lines::default(),
@@ -68,6 +78,7 @@ impl NodeState {
             packet_bytes_max_before_login: u32::MAX,
             options: Options::default(),
             reverse_proxies: Vec::new(),
+            certificate_proxies: Vec::new(),
             sinks: Vec::new(),
             groups: GroupSettings::default(),
         }
@@ -92,6 +103,15 @@ impl NodeState {
     pub fn with_reverse_proxies(mut self, listener: u16, proxies: Vec<Network>) -> Self {
         self.reverse_proxies
             .push((listener, Arc::new(Networks(proxies))));
+        self
+    }
+
+    /// A client of `listener` that comes through one of `proxies` has the certificate that its PROXY header names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_certificate_proxies(mut self, listener: u16, proxies: Vec<Network>) -> Self {
+        let proxies = proxies.into_iter().map(|range| (listener, range));
+        self.certificate_proxies.extend(proxies);
         self
     }
 
@@ -149,6 +169,12 @@ impl NodeState {
             .iter()
             .find(|(index, _)| *index == listener)?;
         Some(proxies.clone())
+    }
+
+    /// `address` is that of the socket's peer.
+    pub(crate) fn is_certificate_proxy(&self, listener: u16, address: IpAddr) -> bool {
+        let mut proxies = self.certificate_proxies.iter();
+        proxies.any(|(index, range)| *index == listener && range.contains(address))
     }
 
     /// The name of this broker or its cluster in [`crate::VIA_PROPERTY`].

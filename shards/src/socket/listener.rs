@@ -19,12 +19,12 @@ use rustix::net::{
     getsockname, ipproto, listen, socket_with,
 };
 
+use crate::socket::keep_alive::PROBES_AFTER;
+
 /// The backlog of listen(2): the most connections that wait to be accepted on one listening socket.
 const BACKLOG: i32 = 4096;
 /// All clients of a UDP listener share one receive buffer. The kernel cuts this to `net.core.rmem_max`.
 const UDP_BUFFER_BYTES: usize = 4 << 20;
-/// A client without an MQTT keep-alive may stay silent for ever. TCP keep-alive probes its host after this idle time.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The time between two TCP keep-alive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Unanswered TCP keep-alive probes that end a connection.
@@ -80,6 +80,18 @@ impl fmt::Display for Peer {
             Self::Ip(address) => address.fmt(f),
             Self::Unix => f.write_str("unix"),
         }
+    }
+}
+
+/// The address under which a connection is counted. An IPv4-mapped address counts as IPv4, and an IPv6 address as its /64,
+/// which usually is one customer's.
+pub(crate) fn counted_address(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => {
+            let [a, b, c, d, ..] = address.segments();
+            Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0).into()
+        }
+        address => address,
     }
 }
 
@@ -157,7 +169,7 @@ fn socket(address: SocketAddr, reuses: bool, share: bool) -> rustix::io::Result<
     // accepted sockets inherit all of these
     set_tcp_nodelay(&fd, true)?;
     set_socket_keepalive(&fd, true)?;
-    set_tcp_keepidle(&fd, KEEPALIVE_IDLE)?;
+    set_tcp_keepidle(&fd, PROBES_AFTER)?;
     set_tcp_keepintvl(&fd, KEEPALIVE_INTERVAL)?;
     set_tcp_keepcnt(&fd, KEEPALIVE_PROBES)?;
     bind_socket(&fd, &address)?;
@@ -449,7 +461,7 @@ mod tests {
         let accepted = rustix::net::accept(&listener).expect("it was connected");
         assert!(sockopt::socket_keepalive(&accepted).expect("a socket"));
         let idle = sockopt::tcp_keepidle(&accepted).expect("a socket");
-        assert_eq!(idle, KEEPALIVE_IDLE);
+        assert_eq!(idle, PROBES_AFTER);
         assert!(sockopt::tcp_nodelay(&accepted).expect("a socket"));
     }
 

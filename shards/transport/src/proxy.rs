@@ -306,18 +306,11 @@ fn v2_source<const N: usize, A: From<[u8; N]> + Into<IpAddr>>(
 /// The type of the extension that holds the header's checksum (`PP2_TYPE_CRC32C`).
 const EXTENSION_CRC32C: u8 = 3;
 
-/// Checks that each extension's type, length and value fit the header. Extensions are ignored, except that a checksum is
-/// verified (section 2.2.3).
+/// Checks that each extension's type, length and value fit the header, and verifies a checksum (section 2.2.3).
 fn check_extensions(header: &[u8], mut extensions: &[u8]) -> Result<(), ProxyError> {
     let mut checksum = None;
     while !extensions.is_empty() {
-        let (&[kind, high, low], rest) = extensions
-            .split_first_chunk()
-            .ok_or(ProxyError::Extension)?;
-        let value_bytes = usize::from(u16::from_be_bytes([high, low]));
-        let (value, rest) = rest
-            .split_at_checked(value_bytes)
-            .ok_or(ProxyError::Extension)?;
+        let (kind, value, rest) = split_extension(extensions).ok_or(ProxyError::Extension)?;
         if kind == EXTENSION_CRC32C {
             let value: [u8; 4] = value.try_into().map_err(|_| ProxyError::Extension)?;
             let behind = rest.len();
@@ -343,6 +336,63 @@ fn check_extensions(header: &[u8], mut extensions: &[u8]) -> Result<(), ProxyErr
     } else {
         Err(ProxyError::Checksum)
     }
+}
+
+/// The type of the extension about the client's TLS connection (`PP2_TYPE_SSL`), and of the common name within it.
+const EXTENSION_TLS: u8 = 0x20;
+const EXTENSION_COMMON_NAME: u8 = 0x22;
+/// The client uses TLS (`PP2_CLIENT_SSL`).
+const CLIENT_TLS: u8 = 1;
+/// The client has shown a certificate on this connection, or on the one whose session it has resumed.
+const CLIENT_CERTIFICATE: u8 = 2 | 4;
+/// Begins what stands for a certificate that only the proxy has seen. A real one is DER, and begins with 0x30.
+const NAME_PREFIX: &[u8] = b"CN=";
+
+/// What stands for the client's certificate, if `header` says that one was both shown and verified (section 2.2.6).
+/// `header` is one that [`parse`] has accepted.
+pub(crate) fn verified_certificate(header: &[u8]) -> Option<Box<[u8]>> {
+    let addresses_bytes = match header.strip_prefix(V2_SIGNATURE)?.first_chunk()? {
+        [0x21, 0x11] => 2 * 4 + 2 * 2,
+        [0x21, 0x21] => 2 * 16 + 2 * 2,
+        _ => return None,
+    };
+    let extensions = header.get(V2_FIXED_BYTES + addresses_bytes..)?;
+    // the result of the verification is 0 without a certificate too
+    let (&[client, 0, 0, 0, 0], details) =
+        only_extension(extensions, EXTENSION_TLS)?.split_first_chunk()?
+    else {
+        return None;
+    };
+    let name = only_extension(details, EXTENSION_COMMON_NAME)?;
+    (client & CLIENT_TLS != 0 && client & CLIENT_CERTIFICATE != 0)
+        .then(|| [NAME_PREFIX, name].concat().into())
+}
+
+/// The common name, if a client's `certificate` is only what a proxy has said of it.
+#[doc(hidden)]
+#[must_use]
+pub fn common_name(certificate: &[u8]) -> Option<&[u8]> {
+    certificate.strip_prefix(NAME_PREFIX)
+}
+
+/// The value of the extension of type `wanted`. `None` if it is not there exactly once, or any extension is cut.
+fn only_extension(mut extensions: &[u8], wanted: u8) -> Option<&[u8]> {
+    let mut found = None;
+    while !extensions.is_empty() {
+        let (kind, value);
+        (kind, value, extensions) = split_extension(extensions)?;
+        if kind == wanted && found.replace(value).is_some() {
+            return None;
+        }
+    }
+    found
+}
+
+/// The type and value of the first extension, and the bytes behind it.
+fn split_extension(extensions: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    let (&[kind, high, low], rest) = extensions.split_first_chunk()?;
+    let (value, rest) = rest.split_at_checked(u16::from_be_bytes([high, low]).into())?;
+    Some((kind, value, rest))
 }
 
 /// Continues the CRC-32C `before` over `bytes` (Castagnoli, RFC 4960 appendix B). Start with all ones, and invert the final

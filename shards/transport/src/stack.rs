@@ -57,6 +57,8 @@ struct Front {
     header: Option<Vec<u8>>,
     /// Reads `X-Forwarded-For` from the WebSocket request. Once no `header` is awaited, this is set only for a trusted peer.
     forwarding: Option<Forwarding>,
+    /// The sender of the PROXY header is trusted to verify client certificates.
+    verifies_certificates: bool,
 }
 
 /// The layers of one connection. Plain TCP has no `Transport`.
@@ -89,7 +91,7 @@ impl Transport {
             front: layers.proxy.then(|| {
                 Box::new(Front {
                     header: Some(Vec::new()),
-                    forwarding: None,
+                    ..Front::default()
                 })
             }),
             source: None,
@@ -112,6 +114,14 @@ impl Transport {
             self.front.get_or_insert_default().forwarding = Some(forwarding);
         }
         self
+    }
+
+    /// Believes what the PROXY header says of the client's certificate. Call this before the socket's first byte.
+    #[doc(hidden)]
+    pub fn trust_proxy_certificate(&mut self) {
+        if let Some(front) = &mut self.front {
+            front.verifies_certificates = true;
+        }
     }
 
     /// A transport without layers, for a client whose TLS was terminated elsewhere. It only holds the certificate (DER)
@@ -150,12 +160,17 @@ impl Transport {
                 return Ok(());
             };
             behind_header = Some(header.split_off(parsed.bytes));
+            let certificate = front
+                .verifies_certificates
+                .then(|| proxy::verified_certificate(header));
             front.header = None;
             let is_forwarded = front.forwarding.as_mut().is_some_and(|forwarding| {
                 forwarding.peer = parsed.source.unwrap_or(forwarding.peer);
                 forwarding.is_trusted()
             });
+            // the certificate of a reverse proxy is not its clients'
             if !is_forwarded {
+                self.certificate = certificate.flatten();
                 (self.source, self.front) = (parsed.source, None);
             }
         }
@@ -269,13 +284,12 @@ impl Transport {
         self.source.take()
     }
 
-    /// The certificate that the client showed (DER). It counts as verified only once the handshake is complete.
+    /// The certificate that the client showed (DER). It counts as verified only once the handshake is complete. Of one that a
+    /// proxy has verified, it is only the common name, in a form that is not DER.
     #[must_use]
     pub fn peer_certificate(&self) -> Option<&[u8]> {
-        match &self.tls {
-            Some(tls) => tls.peer_certificate(),
-            None => self.certificate.as_deref(),
-        }
+        let own = self.tls.as_ref().and_then(|tls| tls.peer_certificate());
+        own.or(self.certificate.as_deref())
     }
 
     /// Whether the TLS handshake, whose steps are expensive, is still in progress.

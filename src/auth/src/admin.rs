@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, oneshot};
 use tokio::task::spawn_local;
 
 use super::chain::{Chain, Intent};
-use super::edit::{Edit, EditError, Listed, OtherUsers};
+use super::edit::{BanReach, Edit, EditError, Listed, OtherUsers};
 use super::loader::{Loader, OldFile};
 use super::passwd::document::Document;
 use super::passwd::edit as file;
@@ -145,6 +145,12 @@ impl Admin {
     pub async fn tenants_of(&self, key: &str) -> Result<Vec<Option<String>>, EditError> {
         let key = key.to_owned();
         self.ask(|chain| async move { chain.tenants_of(&key).await })
+            .await
+    }
+
+    /// What a ban without a tenant does against this user, or with `None` against a client id.
+    pub async fn ban_reach(&self, user: Option<String>) -> Result<BanReach, EditError> {
+        self.ask(|chain| async move { Ok(chain.ban_reach(user.as_deref()).await) })
             .await
     }
 

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The user name and the tenant in a client certificate that the listener has verified.
+//! The user name and the tenant in a client certificate that the listener or a trusted proxy has verified.
 
 use std::sync::Arc;
 
 use corqtt_codec::namespace;
 use corqtt_settings::{CertificateTenant, CertificateUser};
+use corqtt_transport::proxy;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
@@ -22,7 +23,11 @@ pub(super) fn user(der: &[u8], from: CertificateUser) -> Result<Option<Arc<str>>
         CertificateUser::CommonName => (common_name, "common name"),
         CertificateUser::AlternativeName => (dns_name, "DNS name"),
     };
-    let cause = match find(&parse(der)?) {
+    let name = match proxy::common_name(der).filter(|_| from == CertificateUser::CommonName) {
+        Some(name) => String::from_utf8(name.to_vec()).map_err(|_| "the name is not UTF-8"),
+        None => find(&parse(der)?),
+    };
+    let cause = match name {
         Ok(name) if is_user_name(&name) => return Ok(Some(name.into())),
         Ok(name) if name.is_empty() => "the name is empty",
         Ok(_) => "the name has a NUL character, or more than 65,535 bytes",

@@ -12,6 +12,7 @@ use corqtt_codec::{ReasonCode, namespace};
 use corqtt_port::auth::{Action, Identity, Proof, Question, Verdict};
 use corqtt_settings::CertificateTenant;
 use corqtt_settings::sources::DEFAULT_SOURCE;
+use tokio::sync::Notify;
 
 use super::certificate;
 use super::config::{Config, SourceFile};
@@ -44,11 +45,12 @@ impl Chain {
         listeners: Listeners,
         pool: Pool,
         metrics: Arc<Metrics>,
+        key_withdrawn: &Rc<Notify>,
     ) -> Self {
         Self {
             primary: config.primary,
             certificate_tenant: config.certificate_tenant,
-            sources: Policy::of_sources(config, listeners.clone(), pool, metrics),
+            sources: Policy::of_sources(config, listeners.clone(), pool, metrics, key_withdrawn),
             listeners,
         }
     }

@@ -32,6 +32,7 @@ pub struct Config {
     pub(super) certificate_tenant: CertificateTenant,
     pub(super) list: List,
     pub(super) certificate_user: CertificateUser,
+    pub(super) state_dir: PathBuf,
 }
 
 impl Config {
@@ -52,7 +53,7 @@ impl Config {
         let list = list.map_err(|error| one_line(&error));
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for (name, of_source) in &settings.sources.sources {
-            match SourceFile::read(of_source) {
+            match SourceFile::read(of_source, settings.conf_dir.as_deref()) {
                 Ok(file) if !file.checks_logins() && settings.sources.sources.len() > 1 => errors.push(format!(
                     "{}: auth-mode is 0 or absent, so this source would admit the clients of all others; set it to 1 or 2",
                     SourceFile::path(of_source).display()
@@ -82,6 +83,7 @@ impl Config {
             certificate_tenant: settings.sources.certificate_tenant,
             list,
             certificate_user: auth.certificate_user,
+            state_dir: state_dir(settings).to_owned(),
         }))
     }
 
@@ -125,6 +127,14 @@ impl Config {
     }
 }
 
+/// The folder for what authentication keeps across a restart.
+pub(super) fn state_dir(settings: &ExtendedSettings) -> &Path {
+    match settings.cluster {
+        Some(_) => &settings.raft_dir,
+        None => &settings.storage.path,
+    }
+}
+
 /// The file of a source.
 pub(super) struct SourceFile {
     /// The key of a login; `Anonymous`: logins are not checked.
@@ -158,7 +168,8 @@ impl SourceFile {
         path.expect("the settings require a file when authentication is on")
     }
 
-    pub(super) fn read(settings: &AuthSettings) -> Result<Self, String> {
+    /// `conf_dir` is the folder of the settings file.
+    pub(super) fn read(settings: &AuthSettings, conf_dir: Option<&Path>) -> Result<Self, String> {
         if settings.source == AuthSource::Free {
             let mode = if settings.way == AuthWay::ClientId {
                 2
@@ -171,6 +182,7 @@ impl SourceFile {
             };
             return Self::parse(
                 &of_hook,
+                conf_dir,
                 format!("{{auth-mode: {mode}, acl-mode: {mode}}}"),
                 &Entries::new(),
             );
@@ -183,17 +195,20 @@ impl SourceFile {
             }
             read => read.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
         };
-        Self::parse(settings, text, &Entries::new())
+        Self::parse(settings, conf_dir, text, &Entries::new())
     }
 
     /// `overrides` count instead of the entries of a users file.
     pub(super) fn parse(
         settings: &AuthSettings,
+        conf_dir: Option<&Path>,
         text: String,
         overrides: &Entries,
     ) -> Result<Self, String> {
         let name = Self::path(settings).display().to_string();
-        let file = side_file::parse(&name, &text, |root| Self::build(root, settings, overrides));
+        let file = side_file::parse_with(conf_dir, &name, &text, |root| {
+            Self::build(root, settings, overrides)
+        });
         let file = file.map_err(|error| one_line(&error))?;
         let mut file = file.expect("a source that cannot be built records a problem");
         file.compared = match file.source.files() {
@@ -242,6 +257,8 @@ impl SourceFile {
         }
         let mut warnings = mode_warnings(auth_mode, acl_mode, settings);
         let allows_anonymous = root.take("allow-anonymous").bool().unwrap_or(false);
+        // a source that cannot be built ends this function, and a key that is not taken by then counts as unknown
+        let requires_tenant = root.take("require-tenant").bool().unwrap_or(false);
         let mut located = Vec::new();
         let mut anonymous_rules = read_anonymous_rules(
             root,
@@ -269,7 +286,13 @@ impl SourceFile {
                 Box::new(users)
             }
             #[cfg(feature = "full")]
-            AuthSource::Jwt => Box::new(source::Jwt::read(root, &mut warnings)?),
+            AuthSource::Jwt => Box::new(source::Jwt::read(
+                root,
+                path,
+                timeout,
+                &mut warnings,
+                &mut located,
+            )?),
             AuthSource::Free => Box::new(source::Hook(None)),
             #[cfg(not(feature = "full"))]
             AuthSource::Redis | AuthSource::Mysql | AuthSource::Postgresql | AuthSource::Jwt => {
@@ -294,7 +317,7 @@ impl SourceFile {
             timeout,
             source,
             allows_anonymous,
-            requires_tenant: root.take("require-tenant").bool().unwrap_or(false),
+            requires_tenant,
             anonymous_rules,
             warnings: warnings.into_iter().map(named).chain(located).collect(),
             paths: root.paths(),

@@ -97,3 +97,14 @@ impl std::fmt::Display for EditError {
         }
     }
 }
+
+/// Which of the clients that may log in with a name a ban without a tenant keeps out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BanReach {
+    /// All that the sources' accounts do not put into a tenant.
+    AsListed,
+    /// Not those that a token, a service or a listener puts into a tenant.
+    Partial,
+    /// None, since every such login has a tenant.
+    Nobody,
+}

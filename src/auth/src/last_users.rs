@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use corqtt_settings::ExtendedSettings;
 use corqtt_settings::side_file::read_text;
 
+use super::config::state_dir;
 use super::passwd::checksum::FIRST_USER;
 use super::passwd::document::Document;
 use super::passwd::edit::{self as file, Entries};
@@ -37,11 +38,7 @@ fn missed(document: &Document, last: Option<&Document>) -> Entries {
 
 impl LastUsers {
     pub(super) fn new(settings: &ExtendedSettings) -> Self {
-        let folder = match settings.cluster {
-            Some(_) => &settings.raft_dir,
-            None => &settings.storage.path,
-        };
-        Self(folder.join(FILE_NAME))
+        Self(state_dir(settings).join(FILE_NAME))
     }
 
     fn read(&self) -> Option<Document> {

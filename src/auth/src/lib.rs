@@ -43,6 +43,7 @@ mod service;
 #[cfg(feature = "full")]
 mod shared_users;
 mod source;
+mod token_clients;
 mod user_log;
 mod verified;
 
@@ -63,10 +64,10 @@ pub use admin::Admin;
 #[cfg(feature = "full")]
 pub use backup::Restoration;
 pub use config::Config;
-pub use edit::{Edit, EditError, Listed, OtherUsers};
+pub use edit::{BanReach, Edit, EditError, Listed, OtherUsers};
 pub use loader::OldFile;
 pub use login_hook::{Authentication, Grant, Login, LoginHook};
-pub use metrics::Metrics;
+pub use metrics::{Metrics, StaleKeys};
 pub use policy::Explanation;
 pub use user_log::log_users;
 

@@ -38,6 +38,7 @@ pub(super) struct Loader {
     /// The source's place among all sources.
     index: usize,
     settings: AuthSettings,
+    conf_dir: Option<PathBuf>,
     /// The source's file had a non-zero `auth-mode` at start, so listeners may have left loopback.
     checks_logins: bool,
     commands: Sender<Command>,
@@ -90,6 +91,7 @@ impl Loader {
             has_users,
             index,
             settings: settings.sources.sources[index].1.clone(),
+            conf_dir: settings.conf_dir.clone(),
             checks_logins: source.checks_logins(),
             commands,
             in_force: Mutex::new(InForce {
@@ -225,7 +227,7 @@ impl Loader {
         let (mut merged, is_put_back) = self.merge_text(shared, text)?;
         let outstanding = shared.outstanding(&mut merged);
         if is_put_back || merged.overrides != in_force.overrides {
-            let source = SourceFile::parse(&self.settings, text.clone(), &merged.overrides)?;
+            let source = self.parse_source(text, &merged.overrides)?;
             self.note(in_force, &source);
             self.send(Some(source), None);
             in_force.overrides.clone_from(&merged.overrides);
@@ -315,7 +317,7 @@ impl Loader {
         if self.path().metadata().is_ok_and(|file| file.len() == 0) {
             return Err(format!("{} is empty", self.path().display()));
         }
-        let mut source = SourceFile::read(&self.settings)?;
+        let mut source = SourceFile::read(&self.settings, self.conf_dir.as_deref())?;
         if self.checks_logins && !source.checks_logins() {
             return Err(
                 "auth-mode would become 0, which admits everybody; that needs a restart".into(),
@@ -374,7 +376,7 @@ impl Loader {
             .as_ref()
             .filter(|_| is_put_back || !overrides.is_empty())
         {
-            *source = SourceFile::parse(&self.settings, text.clone(), &overrides)?;
+            *source = self.parse_source(text, &overrides)?;
             source.take_users_text();
         }
         (in_force.text, in_force.overrides) = (text, overrides);
@@ -437,6 +439,11 @@ impl Loader {
         });
         // an error means that the thread has ended, and the process with it
         let _ = in_force.recv();
+    }
+
+    fn parse_source(&self, text: &str, overrides: &Entries) -> Result<SourceFile, String> {
+        let conf_dir = self.conf_dir.as_deref();
+        SourceFile::parse(&self.settings, conf_dir, text.to_owned(), overrides)
     }
 
     fn path(&self) -> &Path {

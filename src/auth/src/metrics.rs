@@ -12,6 +12,15 @@ use corqtt_port::histogram::Histogram;
 use corqtt_port::locks::lock;
 use corqtt_settings::sources::SOURCES_MAX;
 
+/// A key set whose latest fetch has failed.
+#[derive(Clone, Debug)]
+pub struct StaleKeys {
+    pub url: String,
+    pub cause: String,
+    /// No fetch has ever succeeded, so no token is admitted.
+    pub is_empty: bool,
+}
+
 /// Counters since start, and gauges.
 #[derive(Debug, Default)]
 pub struct Metrics {
@@ -29,6 +38,8 @@ pub struct Metrics {
     /// By source: the latest lookup failed.
     pub(super) source_is_down: [AtomicBool; SOURCES_MAX],
     source_latency: Mutex<Histogram>,
+    /// By source.
+    stale_keys: Mutex<[Option<StaleKeys>; SOURCES_MAX]>,
 }
 
 impl Metrics {
@@ -55,13 +66,14 @@ impl Metrics {
 
     /// Name, help and value.
     #[rustfmt::skip]
-    pub fn gauges(&self) -> [(&'static str, &'static str, usize); 3] {
+    pub fn gauges(&self) -> [(&'static str, &'static str, usize); 4] {
         [
             ("corqtt_auth_pending_logins", "logins that wait for their verdict; a large one counts as several",
                 self.pending.load(Relaxed)),
             ("corqtt_auth_cache_entries", "keys in the cache", self.cache_entries.iter().map(|entries| entries.load(Relaxed)).sum()),
             ("corqtt_auth_source_up", "0 if the latest lookup in the source failed, else 1",
                 usize::from(!self.is_source_down())),
+            ("corqtt_auth_stale_key_sets", "token sources whose latest fetch of their keys failed", self.stale_keys().len()),
         ]
     }
 
@@ -70,6 +82,14 @@ impl Metrics {
         self.source_is_down
             .iter()
             .any(|is_down| is_down.load(Relaxed))
+    }
+
+    pub fn stale_keys(&self) -> Vec<StaleKeys> {
+        lock(&self.stale_keys).iter().flatten().cloned().collect()
+    }
+
+    pub(super) fn set_stale_keys(&self, source: usize, stale: Option<StaleKeys>) {
+        lock(&self.stale_keys)[source] = stale;
     }
 
     /// The durations of all lookups, failed ones included.

@@ -11,6 +11,7 @@ mod lookup;
 mod owner;
 mod password;
 mod permissions;
+mod token;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use corqtt_port::auth::{Action, Grant, Identity, LoginKey, Permissions, Proof, Question, Verdict};
 use corqtt_settings::{AuthWay, CertificateUser};
 use corqtt_topics::acl::{Acl, Names, Rules};
+use tokio::sync::Notify;
 
 use super::config::{Config, SourceFile};
 use super::directory::{Directory, Purpose};
@@ -28,7 +30,8 @@ use super::metrics::Metrics;
 use super::password::Stored;
 use super::pool::Pool;
 use super::refusal::Refusal;
-use super::source::Logins;
+use super::source::{KeyContext, KeyRing, Logins};
+use super::token_clients::TokenClients;
 use super::verified::Verified;
 
 pub use admin::Explanation;
@@ -45,6 +48,8 @@ pub(super) struct Policy {
     pub(super) directory: Directory,
     /// The salted hash that was seen last: checking it costs what checking a real user costs.
     decoy: RefCell<Option<Stored>>,
+    /// `Some` for a source of tokens.
+    key_ring: Option<KeyRing>,
     common: Rc<Common>,
 }
 
@@ -57,6 +62,9 @@ struct Common {
     exchanges: RefCell<Exchanges>,
     rules: RefCell<Interner<Rules>>,
     acls: RefCell<Interner<Acl>>,
+    token_clients: RefCell<TokenClients>,
+    /// By source.
+    key_contexts: Vec<KeyContext>,
     metrics: Arc<Metrics>,
 }
 
@@ -67,7 +75,15 @@ impl Policy {
         listeners: Listeners,
         pool: Pool,
         metrics: Arc<Metrics>,
+        key_withdrawn: &Rc<Notify>,
     ) -> Vec<(Rc<str>, Rc<Self>)> {
+        let key_context = |(index, (name, _)): (usize, &(String, SourceFile))| KeyContext {
+            index,
+            file: config.state_dir.join(format!("token-keys-{name}.json")),
+            metrics: metrics.clone(),
+            withdrawn: key_withdrawn.clone(),
+        };
+        let key_contexts = config.sources.iter().enumerate().map(key_context).collect();
         let common = Common {
             listeners,
             certificate_user: config.certificate_user,
@@ -76,11 +92,13 @@ impl Policy {
             exchanges: RefCell::default(),
             rules: RefCell::default(),
             acls: RefCell::default(),
+            token_clients: RefCell::default(),
+            key_contexts,
             metrics,
         };
         let (list, common) = (Rc::new(config.list), Rc::new(common));
         let named = |(index, (name, file)): (usize, (String, SourceFile))| {
-            let policy = Self::with(index, Rc::new(file), list.clone(), common.clone());
+            let policy = Self::with(index, Rc::new(file), list.clone(), common.clone(), None);
             (name.into(), Rc::new(policy))
         };
         config.sources.into_iter().enumerate().map(named).collect()
@@ -90,12 +108,25 @@ impl Policy {
     pub(super) fn reloaded(&self, file: Option<SourceFile>, list: Option<Rc<List>>) -> Self {
         let file = file.map_or_else(|| self.file.clone(), Rc::new);
         let list = list.unwrap_or_else(|| self.list.clone());
-        Self::with(self.directory.index, file, list, self.common.clone())
+        let (index, keys) = (self.directory.index, self.key_ring.as_ref());
+        Self::with(index, file, list, self.common.clone(), keys)
     }
 
-    fn with(index: usize, file: Rc<SourceFile>, list: Rc<List>, common: Rc<Common>) -> Self {
+    fn with(
+        index: usize,
+        file: Rc<SourceFile>,
+        list: Rc<List>,
+        common: Rc<Common>,
+        earlier_keys: Option<&KeyRing>,
+    ) -> Self {
         common.verified.shrink_to(file.cache.size);
         Self {
+            key_ring: match file.source.logins() {
+                Logins::Token(jwt) => {
+                    Some(KeyRing::new(jwt, earlier_keys, &common.key_contexts[index]))
+                }
+                _ => None,
+            },
             directory: Directory::new(index, file.clone(), common.metrics.clone()),
             decoy: RefCell::default(),
             file,
@@ -142,7 +173,7 @@ impl Policy {
     ) -> Result<Verdict, Refusal> {
         match wish {
             Action::Renew { acl } => self
-                .renew(client, acl.as_deref(), purpose)
+                .renew(client, acl.as_ref(), purpose)
                 .await
                 .map(Verdict::Renew),
             Action::Publish(topic) => self
@@ -167,6 +198,7 @@ impl Policy {
         self.directory.sweep();
         self.common.exchanges.borrow_mut().sweep();
         self.common.acls.borrow_mut().sweep();
+        self.common.token_clients.borrow_mut().sweep();
         self.common.rules.borrow_mut().sweep();
     }
 

@@ -135,13 +135,16 @@ impl Thread {
         let Self { runtime, commands } = self;
         let pool = Pool::start()?;
         let run = move || {
+            let key_withdrawn = Rc::new(Notify::new());
             let service = Rc::new(Service {
                 chain: RefCell::new(Rc::new(Chain::new(
                     config,
                     listeners,
                     pool,
                     metrics.clone(),
+                    &key_withdrawn,
                 ))),
+                key_withdrawn,
                 answers: RefCell::new(inboxes.iter().map(|_| Vec::new()).collect()),
                 has_answers: Notify::new(),
                 wills: Semaphore::new(WILLS_MAX),
@@ -163,6 +166,8 @@ struct Service {
     /// Per shard, the answers that wait for the next flush.
     answers: RefCell<Vec<Vec<Answer>>>,
     has_answers: Notify,
+    /// An identity provider has withdrawn a key, whose clients must go.
+    key_withdrawn: Rc<Notify>,
     wills: Semaphore,
     cluster: ClusterView,
     inboxes: Vec<Sender<ToShard>>,
@@ -178,6 +183,7 @@ impl Service {
             tokio::select! {
                 biased;
                 _ = sweeps.tick() => self.sweep(),
+                () = self.key_withdrawn.notified() => self.recheck(),
                 () = self.has_answers.notified() => {}
                 () = commands.wait() => {}
             }
@@ -247,6 +253,7 @@ impl Service {
     /// Has the log name a source that is down before the first client comes.
     fn probe(&self) {
         for policy in self.chain().policies() {
+            policy.start_fetching();
             let policy = policy.clone();
             spawn_local(async move { policy.probe().await });
         }

@@ -21,6 +21,8 @@ mod users;
 
 use std::error::Error;
 use std::fmt;
+use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -28,8 +30,11 @@ use corqtt_codec::namespace;
 use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Matching, Rules};
 use futures_util::future::LocalBoxFuture;
+use tokio::sync::Notify;
 
 use super::edit::{Edit, Listed};
+use super::fingerprint::Fingerprint;
+use super::metrics::Metrics;
 use super::password::{Scheme, Stored};
 use super::refusal::Refusal;
 
@@ -37,7 +42,7 @@ use super::refusal::Refusal;
 pub(super) use self::redis::Redis;
 pub(super) use hook::Hook;
 pub(super) use http::{Attempt, Http};
-pub(super) use jwt::Jwt;
+pub(super) use jwt::{Jwt, KeyRing};
 #[cfg(feature = "full")]
 pub(super) use mysql::read as mysql;
 #[cfg(feature = "full")]
@@ -248,11 +253,14 @@ pub(super) fn no_rules() -> Arc<Rules> {
     NONE.clone()
 }
 
-/// The tenant in a member of a JSON object. Whatever is neither `null`, a text nor an integer gives an empty name, which is
-/// refused.
+/// The tenant in a member of a JSON object. Whatever is neither `null`, a text, an integer nor a list of one of those two
+/// gives an empty name, which is refused.
 fn tenant_in(member: &serde_json::Value) -> Option<String> {
-    match member {
-        serde_json::Value::Null => None,
+    if member.is_null() {
+        return None;
+    }
+    let only = member.as_array().filter(|list| list.len() == 1);
+    match only.map_or(member, |list| &list[0]) {
         serde_json::Value::String(name) => Some(name.clone()),
         serde_json::Value::Number(number) if !number.is_f64() => Some(number.to_string()),
         _ => Some(String::new()),
@@ -273,7 +281,31 @@ fn read_matching(root: &mut Block<'_>) -> Matching {
 
 /// What a valid JSON Web Token gives its client.
 pub(crate) struct Token {
+    /// Its own rules, and those of its roles.
     pub(crate) rules: Arc<Rules>,
+    pub(crate) credential: Credential,
     pub(crate) expires_in: Duration,
     pub(crate) tenant: Option<String>,
+}
+
+/// What is kept of a token, to judge its client again when keys or roles change.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct Credential {
+    /// The key that has signed it.
+    pub(crate) key: Fingerprint,
+    roles: Box<[String]>,
+    /// Its own rules. `None` without roles, when they are the client's.
+    own: Option<Arc<Rules>>,
+}
+
+/// What the keys of a token source need from the node.
+#[derive(Clone)]
+pub(crate) struct KeyContext {
+    /// The source's place among all sources.
+    pub(crate) index: usize,
+    /// Where a fetched set is stored.
+    pub(crate) file: PathBuf,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Notified when a fetched set lacks a key of the one before.
+    pub(crate) withdrawn: Rc<Notify>,
 }

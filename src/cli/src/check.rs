@@ -88,7 +88,9 @@ fn start_errors(settings: &ExtendedSettings) -> Vec<anyhow::Error> {
     for listener in &settings.listeners {
         let id = &listener.id;
         if let Some(files) = listener.socket.tls() {
-            note(tls::terms(files, None).err(), &format!("listener {id}"));
+            let options = tls::ListenerOptions::of(settings, id);
+            let read = tls::ListenerCertificates::read(id, files, options);
+            note(read.err(), &format!("listener {id}"));
         }
         let origins = Origins::new(listener.allowed_origins.iter().map(String::as_str), false);
         let what = format!("listener {id}: allowed-origins");
@@ -171,6 +173,10 @@ fn list_addresses(settings: &ExtendedSettings, item: &mut impl FnMut(&str, &dyn 
         if let Some(ranges) = settings.forwarded_from.get(&listener.id) {
             let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
             text += &format!(", X-Forwarded-For from {}", ranges.join(" "));
+        }
+        if let Some(ranges) = settings.proxy_certificates_from.get(&listener.id) {
+            let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
+            text += &format!(", client certificates from {}", ranges.join(" "));
         }
         if let Some(tenant) = settings.sources.tenants.get(&listener.id) {
             text += &format!(", tenant {tenant}");

@@ -62,6 +62,8 @@ fn check(settings: &Settings, path: &str) -> anyhow::Result<()> {
         .tls_danger_accept_invalid_certs(true)
         .no_proxy()
         .timeout(ANSWER_MAX)
+        // is divided among the host's addresses
+        .connect_timeout(ANSWER_MAX)
         .build()?;
     let certificate = settings.in_force.pointer("/dashboard/tls/server-cert");
     let is_encrypted = certificate.is_some_and(serde_json::Value::is_string);

@@ -15,7 +15,7 @@ use corqtt_settings::{
 use corqtt_shards::{
     Capabilities, ClientLimits, Compatibilities, Config, Limits, NameHasher, Restored, Runtime,
 };
-use corqtt_tls::ListenerCertificates;
+use corqtt_tls::{ListenerCertificates, ListenerOptions};
 use corqtt_topics::Strategy;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -57,8 +57,8 @@ pub fn config(
     }
     let mut listeners = Vec::new();
     for listener in &settings.listeners {
-        let record_bytes_max = settings.record_bytes_max.get(&listener.id).copied();
-        listeners.extend(listen(listener, record_bytes_max, certificates)?);
+        let options = ListenerOptions::of(settings, &listener.id);
+        listeners.extend(listen(listener, options, certificates)?);
     }
     let runtime = runtime(settings, shards)?;
     let of_webhooks = settings

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use corqtt_settings::{self as settings, Address, Cidr, ListenerSettings, ListenerSocket};
 use corqtt_shards::{Bound, Listener, Network, bind, bind_udp, bind_unix, open_each};
-use corqtt_tls::ListenerCertificates;
+use corqtt_tls::{ListenerCertificates, ListenerOptions};
 use corqtt_transport::websocket::Origins;
 
 /// Fails if two listeners have the same TCP address. With SO_REUSEPORT both binds can succeed, and the kernel would spread
@@ -30,7 +30,7 @@ pub fn distinct(
 /// Binds a listener's addresses, of which a host name may have several. Appends its certificates to `certificates`.
 pub(super) fn listen(
     listener: &ListenerSettings,
-    record_bytes_max: Option<usize>,
+    options: ListenerOptions,
     certificates: &mut Vec<ListenerCertificates>,
 ) -> anyhow::Result<Vec<Listener>> {
     let id = &listener.id;
@@ -50,7 +50,7 @@ pub(super) fn listen(
             open_each(resolve(address)?, |address| bind_udp(id, address))?
         }
     };
-    let read = |files| ListenerCertificates::read(id, files, record_bytes_max);
+    let read = |files| ListenerCertificates::read(id, files, options);
     let tls = listener.socket.tls().map(read).transpose();
     let tls = tls.with_context(|| format!("listener {id}"))?;
     certificates.extend(tls.clone());

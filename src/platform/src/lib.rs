@@ -5,6 +5,7 @@ pub mod activity;
 pub mod backoff;
 pub mod blocking;
 pub mod delivery;
+pub mod dial;
 pub mod ending;
 pub mod logging;
 pub mod memory;

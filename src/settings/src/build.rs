@@ -21,6 +21,7 @@ mod storage;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use self::listeners::server_chains;
 use self::storage::redis;
 use super::choices::BridgeWay;
 use super::compared::Compared;
@@ -76,7 +77,10 @@ impl Builder<'_> {
         self.sources_of_listeners(&mut sources, &listeners, &of_listeners);
         let forwarded_from = self.forwarded_from(&listeners, &of_listeners);
         let record_bytes_max = self.record_bytes_max(&listeners, &of_listeners);
-        let access_warnings = self.access_warnings(&auth, &listeners);
+        let proxy_certificates_from =
+            self.proxy_certificates_from(&listeners, &of_listeners, &auth, &sources);
+        let server_chains = server_chains(&listeners, &of_listeners);
+        let access_warnings = self.access_warnings(&auth, &listeners, &proxy_certificates_from);
         let mqtt_bridges = self.mqtt_bridges(&listeners);
         let sinks = self.sinks(&mqtt_bridges);
         let http = self.http();
@@ -123,6 +127,9 @@ impl Builder<'_> {
                 base: settings,
                 forwarded_from,
                 record_bytes_max,
+                proxy_certificates_from,
+                server_chains,
+                conf_dir: self.conf_dir.map(Path::to_owned),
                 events,
                 roster_file,
                 replicas,

@@ -26,6 +26,15 @@ pub struct ExtendedSettings {
     pub forwarded_from: BTreeMap<String, Vec<Cidr>>,
     /// By the id of a TLS listener: the largest TLS record that it sends, including header and authentication tag.
     pub record_bytes_max: BTreeMap<String, usize>,
+    /// By the id of a listener: the load balancers that verify client certificates.
+    #[doc(hidden)]
+    pub proxy_certificates_from: BTreeMap<String, Vec<Cidr>>,
+    /// By the id of a listener with TLS: the file from which its chain is completed.
+    #[doc(hidden)]
+    pub server_chains: BTreeMap<String, PathBuf>,
+    /// The folder of the settings file, which `${CORQTT_CONF_DIR}` stands for.
+    #[doc(hidden)]
+    pub conf_dir: Option<PathBuf>,
     /// The file with the names of the nodes that the cluster is meant to have. `None` if it is not set, or outside
     /// cluster mode.
     pub roster_file: Option<PathBuf>,
@@ -156,6 +165,9 @@ impl From<Settings> for ExtendedSettings {
             base,
             forwarded_from: BTreeMap::new(),
             record_bytes_max: BTreeMap::new(),
+            proxy_certificates_from: BTreeMap::new(),
+            server_chains: BTreeMap::new(),
+            conf_dir: None,
             roster_file: None,
             replicas: None,
             zone: None,

@@ -30,9 +30,19 @@ const PROBLEMS_MAX: usize = 20;
 /// # Errors
 /// The file cannot be read, is not YAML, or has a problem such as an unknown key or an invalid value.
 pub fn read<T>(path: &Path, build: impl FnOnce(&mut Block<'_>) -> T) -> Result<T, SettingsError> {
+    read_with(None, path, build)
+}
+
+/// As [`read`]. In the file's paths, `${CORQTT_CONF_DIR}` stands for `conf_dir`.
+#[doc(hidden)]
+pub fn read_with<T>(
+    conf_dir: Option<&Path>,
+    path: &Path,
+    build: impl FnOnce(&mut Block<'_>) -> T,
+) -> Result<T, SettingsError> {
     let name = path.display().to_string();
     match read_commented(path, Comments::Yaml) {
-        Ok(text) => parse(&name, &text, build),
+        Ok(text) => parse_with(conf_dir, &name, &text, build),
         Err(error) => Err(Problem::new(format!("cannot read {name}: {error}")).into()),
     }
 }
@@ -46,9 +56,21 @@ pub fn parse<T>(
     text: &str,
     build: impl FnOnce(&mut Block<'_>) -> T,
 ) -> Result<T, SettingsError> {
+    parse_with(None, name, text, build)
+}
+
+/// As [`parse`]. In the text's paths, `${CORQTT_CONF_DIR}` stands for `conf_dir`.
+#[doc(hidden)]
+pub fn parse_with<T>(
+    conf_dir: Option<&Path>,
+    name: &str,
+    text: &str,
+    build: impl FnOnce(&mut Block<'_>) -> T,
+) -> Result<T, SettingsError> {
     let root = syntax::parse(text).map_err(|error| Problem::file(name, error.line, error.text))?;
     let report = Report {
         file: name,
+        conf_dir,
         problems: RefCell::default(),
         paths: RefCell::default(),
     };
@@ -122,6 +144,7 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
 #[derive(Debug)]
 struct Report<'a> {
     file: &'a str,
+    conf_dir: Option<&'a Path>,
     problems: RefCell<Vec<Problem>>,
     paths: RefCell<Vec<PathBuf>>,
 }
@@ -284,6 +307,16 @@ impl<'a> Field<'a> {
         self.parse("a text", |text| Some(text.to_owned()))
     }
 
+    /// One text, or a list of texts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn texts(self) -> Vec<String> {
+        match self.node.content {
+            Content::List(_) => self.items().iter().filter_map(Self::text).collect(),
+            _ => Vec::from_iter(self.text()),
+        }
+    }
+
     /// A text that is never shown.
     #[must_use]
     pub fn secret(&self) -> Option<Secret> {
@@ -295,7 +328,7 @@ impl<'a> Field<'a> {
     #[must_use]
     pub fn path(&self) -> Option<PathBuf> {
         let written = self.parse("a path", |text| Some(text.trim().to_owned()))?;
-        let expanded = paths::unless_existing(&written, None);
+        let expanded = paths::unless_existing(&written, self.report.conf_dir);
         let (path, warning) = expanded.map_err(|cause| self.refuse(cause)).ok()?;
         if let Some(warning) = warning {
             log::warn!("{}:{}: {warning}", self.report.file, self.node.line);

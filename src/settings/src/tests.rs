@@ -504,6 +504,11 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
             full_with_sources()
         } else if key.starts_with("sinks") {
             full_with_sink(key)
+        } else if key.ends_with("proxy-certificates-from") {
+            full()
+                .without("mqtt.tls.ca-cert")
+                .with("auth.certificate-user", "cn")
+                .with("mqtt.listeners[].proxy-protocol-from", "10.0.0.0/8")
         } else {
             full()
         };

@@ -13,7 +13,10 @@ use rustls::pki_types::CertificateDer;
 
 /// How often a running broker repeats its warnings.
 pub const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
-const WARNING_AHEAD_SECS: u64 = 30 * 86_400;
+/// The log warns so long before the expiry, or for the last third of a shorter lifetime. ACME clients renew then at the latest.
+const DUE_AHEAD_SECS: u64 = 30 * 86_400;
+/// `status` warns so long before the expiry, or for the last sixth of a shorter lifetime.
+const OVERDUE_AHEAD_SECS: u64 = 14 * 86_400;
 /// The last second that RFC 3339 can show.
 const TIME_MAX_SECS: u64 = 253_402_300_799;
 
@@ -33,13 +36,27 @@ pub fn on_trial<T>(read: impl FnOnce() -> T) -> T {
 }
 
 /// Seconds since 1970.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Validity {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
     from_secs: u64,
-    until_secs: u64,
+    pub until_secs: u64,
 }
 
 impl Validity {
+    /// From when the certificate should be renewed.
+    pub fn due_secs(self) -> u64 {
+        self.until_secs - DUE_AHEAD_SECS.min(self.lifetime_secs() / 3)
+    }
+
+    /// From when an automatic renewal must have failed.
+    pub fn overdue_secs(self) -> u64 {
+        self.until_secs - OVERDUE_AHEAD_SECS.min(self.lifetime_secs() / 6)
+    }
+
+    const fn lifetime_secs(self) -> u64 {
+        self.until_secs.saturating_sub(self.from_secs)
+    }
+
     fn of(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let secs = |time: i64| u64::try_from(time).unwrap_or(0).min(TIME_MAX_SECS);
@@ -63,7 +80,7 @@ impl Validity {
                 "the certificate in {file} is not valid before {from}; check the clock"
             ))
         } else {
-            let is_near = self.until_secs - now < WARNING_AHEAD_SECS;
+            let is_near = now > self.due_secs();
             is_near.then(|| format!("the certificate in {file} expires on {until}; renew it"))
         }
     }
@@ -97,7 +114,7 @@ fn record(path: &Path, validity: Option<Validity>) {
     }
 }
 
-/// A sentence for each file that has expired, expires within 30 days or is not valid yet.
+/// A sentence for each file that has expired, is due for renewal or is not valid yet.
 pub fn warnings() -> Vec<String> {
     lock(&LOADED)
         .iter()
@@ -112,10 +129,16 @@ pub fn log_warnings() {
     }
 }
 
-/// Each file with its time of expiry, in seconds since 1970.
-pub fn times() -> Vec<(String, u64)> {
-    lock(&LOADED)
+/// The files that are due for renewal.
+pub fn due_files() -> Vec<String> {
+    let (loaded, now_secs) = (lock(&LOADED), wall_ms() / 1000);
+    let due = loaded
         .iter()
-        .map(|(file, validity)| (file.clone(), validity.until_secs))
-        .collect()
+        .filter(|(_, valid)| now_secs > valid.due_secs());
+    due.map(|(file, _)| file.clone()).collect()
+}
+
+/// The validity of each file.
+pub fn times() -> BTreeMap<String, Validity> {
+    lock(&LOADED).clone()
 }

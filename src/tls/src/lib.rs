@@ -6,8 +6,10 @@ pub mod database;
 mod diagnosis;
 pub mod expiry;
 pub mod issue;
+pub mod issuers;
 mod listener;
 pub mod pem;
+pub mod revocation;
 mod server_trust;
 
 use std::path::Path;
@@ -30,7 +32,7 @@ use rustls::{
     SignatureScheme, SupportedCipherSuite, Tls12CipherSuite,
 };
 
-pub use self::listener::ListenerCertificates;
+pub use self::listener::{ListenerCertificates, ListenerOptions};
 use self::server_trust::ServerTrust;
 pub use self::server_trust::distrust;
 use corqtt_settings::{TlsSettings, TlsVersion};
@@ -80,17 +82,21 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 /// # Errors
 /// When a file is unreadable or invalid, or does not match the others. The error names the file and the next step.
 pub fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<Terms> {
-    limited_terms(settings, None, earlier)
+    terms_with(settings, &ListenerOptions::default(), earlier)
 }
 
-/// Like [`terms`], and limits the size of outgoing TLS records to `record_bytes_max`.
-fn limited_terms(
+fn terms_with(
     settings: &TlsSettings,
-    record_bytes_max: Option<usize>,
+    options: &ListenerOptions,
     earlier: Option<&Terms>,
 ) -> anyhow::Result<Terms> {
     let provider = PROVIDER.clone();
-    let (chain, key) = chain_and_key(&settings.server_cert, &settings.server_key)?;
+    let (own, key) = chain_and_key(&settings.server_cert, &settings.server_key)?;
+    let intermediates = match &options.server_chain {
+        Some(path) => issuers::intermediates(&own, &pem::certificates(path)?),
+        None => Vec::new(),
+    };
+    let chain = [own, intermediates].concat();
     if let Some(took) = signature(&key, &provider).filter(|took| *took > SIGNATURE_MAX) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         log::warn!(file:% = settings.server_key.display(), signature_us = took_us; "signing with this TLS key is slow and delays the other clients of a shard; use ECDSA P-256, or RSA with 2048 bits");
@@ -114,7 +120,7 @@ fn limited_terms(
         None => ring::Ticketer::new().context("no random numbers for TLS tickets")?,
     };
     config.send_tls13_tickets = TICKETS;
-    config.max_fragment_size = record_bytes_max.map(max_fragment_size);
+    config.max_fragment_size = options.record_bytes_max.map(max_fragment_size);
     expiry::record_chain(&settings.server_cert, &chain);
     Ok(Terms {
         config: Arc::new(config),
@@ -150,7 +156,7 @@ fn clients(
     let roots = roots(authorities)?;
     let mut builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
     if let Some(path) = revoked {
-        let lists = pem::revocation_lists(path)?;
+        let lists = revocation::lists(path)?;
         // the revocation list covers client certificates only; intermediate CAs would need a list of their own
         builder = builder.with_crls(lists).only_check_end_entity_revocation();
     }

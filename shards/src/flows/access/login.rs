@@ -234,7 +234,8 @@ impl Shard {
         self.access.set_expiry(session, granted.expires_at_ms);
         self.apply_terms(session, terms);
         // a recent reload renewed the rules of connected sessions only, and this verdict may be older, so renew now
-        let connecting_ms = 2 * self.config.limits.connect_timeout.as_millis() as u64;
+        // a CONNECT may have waited for the cluster for four times `connect-timeout`
+        let connecting_ms = 6 * self.config.limits.connect_timeout.as_millis() as u64;
         let asked_ms = self.now.mono_ms.saturating_sub(connecting_ms);
         if self.access.has_renewed_all_since(asked_ms) {
             self.renew_by(session, self.now.mono_ms);

@@ -606,7 +606,7 @@ impl Shard {
         let session = connection.session;
         connection.stage = Stage::Live;
         self.metrics.client_came();
-        connection.keep_alive_secs = terms.keep_alive_secs;
+        connection.set_keep_alive(terms.keep_alive_secs);
         connection.clock_ms = self.now.mono_ms;
         if let Some(span) = keep_alive_ms(terms.keep_alive_secs) {
             let at = self.now.mono_ms + span;

@@ -12,7 +12,6 @@ use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX};
 use corqtt_session::Will;
 
 use crate::access::privileges::Privileges;
-use crate::flows::net::deadline::ANSWER_MS;
 use crate::flows::net::decode::NOT_CONNECT;
 use crate::limited::Limited;
 use crate::mqtt::pending::{Admitted, Pending};
@@ -89,7 +88,7 @@ impl Shard {
         connection.has_bytes_after_connect = rest.len() > size;
         if connection.connect_number == 0 {
             connection.connect_number = self.node.limits.next_connect_number();
-            connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
+            self.note_connect(slot);
             // counted once, on the accepting shard, and before any other check can refuse a well-formed CONNECT
             if !self.is_within_connect_rate(slot, &connect) {
                 let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;

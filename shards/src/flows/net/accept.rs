@@ -76,12 +76,17 @@ impl Shard {
         let deadline_ms = now_ms + timeout.as_millis() as u64;
         match Transport::new(&layers) {
             Ok(transport) => {
-                let transport = match proxies {
+                let mut transport = match proxies {
                     Some((proxies, from)) => {
                         transport.map(|each| each.with_reverse_proxies(proxies, from))
                     }
                     None => transport,
                 };
+                if let Some((transport, from)) = transport.as_mut().zip(peer.ip())
+                    && self.node.is_certificate_proxy(listener, from)
+                {
+                    transport.trust_proxy_certificate();
+                }
                 let layers = transport.map(|each| Box::new(Layered::new(each)));
                 self.adopt(fd, layers, peer, listener, deadline_ms, address.is_some());
             }

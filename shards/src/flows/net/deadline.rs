@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A connection's timeouts: CONNECT, keep-alive and linger.
 
+use std::time::Duration;
+
 use corqtt_codec::ReasonCode;
 
 use crate::flows::cluster::claim::WAITED_TOO_LONG;
@@ -10,6 +12,7 @@ use crate::net::connection::{Connection, Stage};
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
+use crate::socket::layers::Layered;
 
 /// Extra time for a connection whose CONNECT is overdue while its bytes wait to be read (ms). It is bounded, so that a
 /// client cannot stay by sending without end.
@@ -20,6 +23,26 @@ pub(crate) const ANSWER_MS: u64 = 2000;
 /// A connection whose keep-alive or CONNECT deadline has passed while its input is not decoded yet is checked again after
 /// this long (ms).
 const UNREAD_LOOK_MS: u64 = 100;
+/// A client has this many times `connect-timeout` to answer the broker's TLS flight, which a small processor takes long to
+/// verify.
+const FLIGHT_TIMEOUTS: u64 = 3;
+/// A TLS handshake that makes progress has at most this many times `connect-timeout`, up to its CONNECT.
+const HANDSHAKE_TIMEOUTS: u64 = 6;
+
+/// Notes that bytes of a TLS handshake have come. `is_answered`: the broker has sent a flight for them.
+pub(super) fn note_handshake_step(
+    layers: &mut Layered,
+    is_answered: bool,
+    timeout: Duration,
+    now_ms: u64,
+) {
+    let timeout_ms = timeout.as_millis() as u64;
+    layers.earned_ms = match (layers.transport.is_handshaking(), is_answered) {
+        (true, true) => now_ms + FLIGHT_TIMEOUTS * timeout_ms,
+        (true, false) => layers.earned_ms.max(now_ms + timeout_ms),
+        (false, _) => now_ms + timeout_ms,
+    };
+}
 
 /// The connection's deadline (monotonic ms), if it has one.
 pub(super) fn deadline_ms(connection: &Connection) -> Option<u64> {
@@ -91,6 +114,9 @@ impl Shard {
                 self.connection_deadline(slot, now + UNREAD_LOOK_MS);
             }
             Stage::Opening | Stage::Connecting => {
+                if self.prolong_handshake(slot).is_some() {
+                    return;
+                }
                 // section 3.1.4: the client has not sent CONNECT, or not finished its AUTH exchange, in a reasonable time
                 self.limited_client(Limited::ConnectTimeout, slot);
                 let close = Close::silent(Why::Limit(Limited::ConnectTimeout));
@@ -111,5 +137,42 @@ impl Shard {
                 self.connections.close_soon(slot, close);
             }
         }
+    }
+
+    /// Gives an overdue connection the time that its TLS handshake has earned. `None`: it has earned none, or there is no room.
+    fn prolong_handshake(&mut self, slot: ConnectionSlot) -> Option<()> {
+        let now_ms = self.now.mono_ms;
+        let timeout_ms = self.config.limits.connect_timeout.as_millis() as u64;
+        let connection = &mut self.connections[slot];
+        let is_opening = connection.stage == Stage::Opening && connection.connect_number == 0;
+        let layers = connection.layers.as_mut();
+        let layers = layers.filter(|layers| is_opening && layers.earned_ms > now_ms)?;
+        if layers.slow.is_none() {
+            let ends_ms = now_ms + (HANDSHAKE_TIMEOUTS - 1) * timeout_ms;
+            let room = &self.node.slow_handshakes;
+            let permit = room.take(connection.listener, connection.peer.ip(), ends_ms)?;
+            layers.slow = Some(Box::new(permit));
+        }
+        let at_ms = layers.earned_ms.min(layers.slow.as_ref()?.ends_ms);
+        if at_ms <= now_ms {
+            return None;
+        }
+        connection.clock_ms = at_ms;
+        self.connection_deadline(slot, at_ms);
+        Some(())
+    }
+
+    /// Sets the deadline for the answer to a CONNECT that has just come. After a slow handshake it is that of a new connection.
+    pub(crate) fn note_connect(&mut self, slot: ConnectionSlot) {
+        let now_ms = self.now.mono_ms;
+        let connection = &mut self.connections[slot];
+        let layers = connection.layers.as_mut();
+        if layers.and_then(|layers| layers.slow.take()).is_some() {
+            let at_ms = now_ms + self.config.limits.connect_timeout.as_millis() as u64;
+            connection.clock_ms = at_ms;
+            self.connection_deadline(slot, at_ms);
+        }
+        let connection = &mut self.connections[slot];
+        connection.clock_ms = connection.clock_ms.max(now_ms + ANSWER_MS);
     }
 }

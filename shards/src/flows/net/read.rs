@@ -10,7 +10,7 @@ use corqtt_transport::{Carry, reserve_for_read};
 
 use crate::config::Capabilities;
 use crate::event_loop::budget::{BULK_NS, BULK_WORK, CLOSE_WORK};
-use crate::flows::net::deadline::ANSWER_MS;
+use crate::flows::net::deadline::{ANSWER_MS, note_handshake_step};
 use crate::net::connection::Stage;
 use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::net::reason::{Close, Why};
@@ -339,7 +339,10 @@ impl Shard {
         );
         if let Some(begun) = begun {
             scratch.handshakes += begun.elapsed();
-            if layers.sending.len() > before {
+            let is_answered = layers.sending.len() > before;
+            let timeout = self.config.limits.connect_timeout;
+            note_handshake_step(layers, is_answered, timeout, self.now.mono_ms);
+            if is_answered {
                 layers.is_answered = true;
                 connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
             }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use corqtt_cluster::{CoreMetrics, PeerMetrics, ProtocolLevel, StoreStatus, TableMetrics};
 use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
+use corqtt_tls::expiry::Validity;
 
 pub(super) use self::events::{of_dead_letters, of_events, of_lost_backlogs};
 use corqtt_events::kafka;
@@ -117,13 +118,20 @@ fn of_process(page: &mut Page, overall: &Overall, process: OfProcess) {
             process.maxima.memory_bytes),
     ];
     page.rows(rows);
-    let name = "corqtt_certificate_expiry_timestamp_seconds";
     let times = corqtt_tls::expiry::times();
+    let mut family = |name: &str, help: &str, secs: fn(Validity) -> u64| {
+        page.family(name, Gauge, help);
+        for (file, validity) in &times {
+            page.sample(name, &[("file", file)], secs(*validity));
+        }
+    };
     if !times.is_empty() {
-        page.family(name, Gauge, "when a certificate file expires, since 1970");
-    }
-    for (file, secs) in times {
-        page.sample(name, &[("file", &file)], secs);
+        let name = "corqtt_certificate_expiry_timestamp_seconds";
+        let expiry = |validity: Validity| validity.until_secs;
+        family(name, "when a certificate file expires, since 1970", expiry);
+        let name = "corqtt_certificate_renewal_timestamp_seconds";
+        let help = "when a certificate file is due for renewal, since 1970";
+        family(name, help, Validity::due_secs);
     }
 }
 

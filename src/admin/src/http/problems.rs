@@ -33,8 +33,6 @@ const DAMAGE_SHOWN_MS: u64 = 24 * 3600 * 1000;
 const GOSSIP_PATIENCE: Duration = Duration::from_secs(10);
 const LOSS_POLL: Duration = Duration::from_secs(5);
 const BACKLOG_OLD_SECS: u64 = 300;
-/// Later than the warning in the log, because ACME clients renew only when 30 days are left.
-const CERTIFICATE_WARNING_SECS: u64 = 14 * 86_400;
 
 /// The problems and notes of this node. `recent` is its last minute. Only with `names_clients` do they have client ids.
 pub(crate) async fn collect(
@@ -128,14 +126,14 @@ impl Part for Process {
             "its log has dropped lines; check where it is written, or raise the level",
         );
         let now_secs = wall_ms() / 1000;
-        for (file, until_secs) in corqtt_tls::expiry::times() {
+        for (file, validity) in corqtt_tls::expiry::times() {
             to.about(format!("the certificate {file}"), "system");
             to.error(
-                until_secs <= now_secs,
+                validity.until_secs <= now_secs,
                 "has expired; renew it, and run corqtt ctl reload",
             );
             to.warning(
-                now_secs < until_secs && until_secs < now_secs + CERTIFICATE_WARNING_SECS,
+                (validity.overdue_secs()..validity.until_secs).contains(&now_secs),
                 "expires within two weeks; renew it, and run corqtt ctl reload",
             );
         }
@@ -286,6 +284,18 @@ impl Part for corqtt_auth::Metrics {
             self.is_source_down(),
             "its auth source fails, so of its users only cached ones can log in; the log names the source and the cause",
         );
+        for stale in self.stale_keys() {
+            to.about(format!("the key set of {}", stale.url), "auth");
+            let cause = &stale.cause;
+            to.error(
+                stale.is_empty,
+                &format!("cannot be fetched, so no token is admitted: {cause}"),
+            );
+            to.warning(
+                !stale.is_empty,
+                &format!("is stale, so new and withdrawn keys go unnoticed: {cause}"),
+            );
+        }
     }
 }
 

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Answers those requests of the HTTP API that concern all sources: which one has a user, and in which tenant.
 
+use corqtt_settings::AuthWay;
 use corqtt_topics::acl::Action;
 
 use super::Chain;
-use crate::edit::{Edit, EditError, OtherUsers};
+use crate::edit::{BanReach, Edit, EditError, OtherUsers};
 use crate::policy::{Client, Explanation};
 use crate::source::{Account, Forbidden};
 
@@ -141,6 +142,34 @@ impl Chain {
             tenants.extend(account.map(|account| account.named_tenant().map(str::to_owned)));
         }
         Ok(tenants)
+    }
+
+    /// What a ban without a tenant does against this user, or with `None` against a client id.
+    pub(crate) async fn ban_reach(&self, user: Option<&str>) -> BanReach {
+        let mut holds = self.listeners.are_open_without_tenant();
+        let mut misses = false;
+        for (at, policy) in self.policies().enumerate() {
+            if policy.file.requires_tenant || !self.listeners.ask_without_tenant(at) {
+                misses = true;
+                continue;
+            }
+            misses |= policy.tenant_needs_password();
+            let needs_account =
+                policy.file.auth_mode == AuthWay::Username && !policy.has_rules_without_accounts();
+            holds |= match user.filter(|_| needs_account) {
+                // a source that fails must not prevent a ban
+                Some(user) => !matches!(
+                    policy.current_account(user).await,
+                    Ok(Some(Account::Unknown))
+                ),
+                None => true,
+            };
+        }
+        match (misses, holds) {
+            (false, _) => BanReach::AsListed,
+            (true, true) => BanReach::Partial,
+            (true, false) => BanReach::Nobody,
+        }
     }
 
     /// Asks the source that would answer the client's login with a password.

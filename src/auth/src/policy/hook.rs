@@ -4,6 +4,7 @@
 use corqtt_codec::namespace;
 use corqtt_port::auth::{Action, LoginKey, Proof, Question};
 use corqtt_topics::acl::{Matching, Rules};
+use corqtt_transport::proxy;
 
 use super::{Client, Decision, Policy, in_tenant, new_grant};
 use crate::login_hook::{Authentication, Login};
@@ -31,12 +32,13 @@ impl Policy {
         let client = named.as_ref().unwrap_or(client);
         // the list bars a client here too, but only the hook knows its rules and its tenant
         self.is_whitelisted(client, Refusal::login)?;
+        let is_der = |bytes: &&[u8]| proxy::common_name(bytes).is_none();
         let login = Login {
             client_id: client.client_id.to_string(),
             username: client.username.as_deref().map(Into::into),
             password: password.as_deref().map(Into::into),
             address: client.remote.parse().ok(),
-            certificate: client.certificate.as_deref().map(Into::into),
+            certificate: client.certificate.as_deref().filter(is_der).map(Into::into),
         };
         let granted = match self.directory.watch(hook.ask(login)).await? {
             Authentication::Allow(granted) => granted,

@@ -60,6 +60,20 @@ impl Listeners {
         })
     }
 
+    /// Whether some listener that asks this source admits clients without a tenant.
+    pub(crate) fn ask_without_tenant(&self, source: usize) -> bool {
+        self.0.iter().any(|own| {
+            let asks = own.sources.as_ref().is_none_or(|all| all.contains(&source));
+            asks && own.tenant.is_none() && !own.requires_tenant
+        })
+    }
+
+    /// Whether some listener allows everything to clients without a tenant.
+    pub(crate) fn are_open_without_tenant(&self) -> bool {
+        let is_open = |own: &Own| own.auth == Some(AuthWay::Anonymous) && own.tenant.is_none();
+        self.0.iter().any(is_open)
+    }
+
     /// Whether the listener allows everything.
     pub(crate) fn is_open(&self, listener: Option<u16>) -> bool {
         self.auth(listener) == Some(AuthWay::Anonymous)

@@ -10,9 +10,8 @@ use corqtt_port::auth::{Grant, LoginKey, Proof};
 use super::{Client, Decision, Policy, in_tenant, key_of, name, new_grant};
 use crate::certificate;
 use crate::directory::Purpose;
-use crate::pool::Flow;
 use crate::refusal::Refusal;
-use crate::source::{Account, Attempt, Jwt, Logins};
+use crate::source::{Account, Attempt, Logins};
 
 impl Policy {
     /// `None`: no certificate gives this client its user name.
@@ -91,7 +90,7 @@ impl Policy {
         key: LoginKey,
         password: Option<&[u8]>,
     ) -> Result<bool, Refusal> {
-        let may_be = self.file.allows_anonymous && client.username.is_none();
+        let may_be = self.file.allows_anonymous && self.is_nameless(client);
         if !may_be || key != LoginKey::ClientId {
             return Ok(may_be);
         }
@@ -108,6 +107,18 @@ impl Policy {
         }
     }
 
+    /// Whether the client has sent no user name. With mosquitto's password file an empty one counts as none, as it does there.
+    pub(super) fn is_nameless(&self, client: &Client) -> bool {
+        let is_of_mosquitto = || {
+            self.file
+                .source
+                .files()
+                .is_some_and(|users| users.is_of_mosquitto)
+        };
+        let name = client.username.as_deref();
+        name.is_none_or(|name| name.is_empty() && is_of_mosquitto())
+    }
+
     /// With `auth-mode: 0` everybody gets in, but only a valid token brings a token's rules.
     async fn admit_unchecked(
         &self,
@@ -120,7 +131,7 @@ impl Policy {
         {
             match self.admit_by_token(jwt, client, key, password).await {
                 Ok(decision) => return Ok(decision),
-                // a valid token with a malformed tenant
+                // a valid token with a claim that cannot be read
                 Err(refusal) if refusal.reason == ReasonCode::NOT_AUTHORIZED => {
                     return Err(refusal);
                 }
@@ -133,23 +144,6 @@ impl Policy {
     async fn admit_without_login(&self, client: &Client) -> Result<Decision, Refusal> {
         let grant = self.grant(client, LoginKey::None, Proof::Unchecked, None);
         in_tenant(grant.await?, None)
-    }
-
-    async fn admit_by_token(
-        &self,
-        jwt: &Jwt,
-        client: &Client,
-        key: LoginKey,
-        token: &[u8],
-    ) -> Result<Decision, Refusal> {
-        let (jwt, name, token) = (jwt.clone(), name(key, client).to_owned(), token.to_vec());
-        let flow = Flow::new(&client.remote, &name);
-        let verify = move || jwt.verify(&name, &token);
-        let token = self.compute(flow, verify).await??;
-        let rules = self.common.rules.borrow_mut().intern(token.rules);
-        let mut grant = new_grant(key, Proof::Token, self.token_permissions(client, rules));
-        grant.expires_in = Some(token.expires_in);
-        in_tenant(grant, token.tenant.as_deref())
     }
 
     /// Whether the list admits the client without a password.

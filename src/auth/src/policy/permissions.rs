@@ -23,9 +23,16 @@ impl Policy {
     pub(super) async fn renew(
         &self,
         client: &Client,
-        held: Option<&Acl>,
+        held: Option<&Arc<Acl>>,
         purpose: Purpose,
     ) -> Result<Permissions, Refusal> {
+        if let Logins::Token(jwt) = self.file.source.logins()
+            && let Some(login) = client.login.filter(|login| login.proof == Proof::Token)
+        {
+            self.standing(client, login.key, login.proof, purpose, Refusal::revoked)
+                .await?;
+            return self.renew_token(jwt, client, held).await;
+        }
         let of_token = || held.map_or_else(no_rules, |acl| acl.source().clone());
         self.current_permissions(client, purpose, of_token).await
     }
@@ -91,7 +98,10 @@ impl Policy {
             let cause = "the black and white list no longer admits it";
             return Err(refuse(cause.to_owned()));
         }
-        if client.login.is_some() && is_anonymous(client, proof) && !self.file.allows_anonymous {
+        if client.login.is_some()
+            && self.was_anonymous(client, proof)
+            && !self.file.allows_anonymous
+        {
             return Err(refuse("anonymous clients are no longer allowed".to_owned()));
         }
         let (Logins::Stored(accounts), Proof::Password | Proof::Certificate) =
@@ -126,7 +136,7 @@ impl Policy {
     ) -> Result<Permissions, Refusal> {
         // the list's rules for a client id are for the client that proves that id
         let is_unproved =
-            self.login_key(client) == LoginKey::ClientId && is_anonymous(client, proof);
+            self.login_key(client) == LoginKey::ClientId && self.was_anonymous(client, proof);
         let layers = if self.file.allows_anonymous && is_unproved {
             let mut nameless = client.clone();
             nameless.client_id = Arc::default();
@@ -167,7 +177,7 @@ impl Policy {
         purpose: Purpose,
     ) -> Result<(Arc<Rules>, Option<Duration>), Refusal> {
         let key = match &self.file.anonymous_rules {
-            _ if !self.file.allows_anonymous || !is_anonymous(client, proof) => {
+            _ if !self.file.allows_anonymous || !self.was_anonymous(client, proof) => {
                 name(key_of(self.file.acl_mode), client)
             }
             Some(rules) => return Ok((rules.clone(), None)),
@@ -192,17 +202,23 @@ impl Policy {
 
     /// The list, then the rules of a token. They are kept even while the list overrides them, since they are nowhere else.
     pub(super) fn token_permissions(&self, client: &Client, rules: Arc<Rules>) -> Permissions {
-        let layers = match self.layers(client) {
-            Layers::AllowAll if self.file.acl_mode == AuthWay::Anonymous => {
-                return Permissions::default();
-            }
-            Layers::AllowAll => vec![Arc::new(Rules::allow_all())],
-            Layers::Complete(layers) | Layers::Partial(layers) => layers,
-        };
+        let acl = || self.acl(self.token_layers(client), rules);
         Permissions {
-            acl: Some(self.acl(layers, rules)),
+            acl: self.file.judges_rules().then(acl),
             ..Permissions::default()
         }
+    }
+
+    /// What decides before the rules of a token.
+    pub(super) fn token_layers(&self, client: &Client) -> Vec<Arc<Rules>> {
+        match self.layers(client) {
+            Layers::AllowAll => vec![Arc::new(Rules::allow_all())],
+            Layers::Complete(layers) | Layers::Partial(layers) => layers,
+        }
+    }
+
+    fn was_anonymous(&self, client: &Client, proof: Proof) -> bool {
+        proof == Proof::Unchecked && self.is_nameless(client)
     }
 
     fn layers(&self, client: &Client) -> Layers {
@@ -218,8 +234,4 @@ impl Policy {
             .borrow_mut()
             .intern(Acl::new(layers, source))
     }
-}
-
-fn is_anonymous(client: &Client, proof: Proof) -> bool {
-    proof == Proof::Unchecked && client.username.is_none()
 }

@@ -1,22 +1,34 @@
 // SPDX-License-Identifier: Apache-2.0
-//! JSON Web Tokens as passwords. A token names its user, holds its rules, and ends its connection when it expires.
+//! JSON Web Tokens as passwords. A token names its user, holds its rules or roles, and ends its connection when it expires.
+//!
+//! Keys come only from the source's file or from the provider that it names, never from a URL or a key in a token.
 
+mod claims;
+mod follower;
+mod key_file;
+mod key_ring;
 mod keys;
+mod provider;
+mod roles;
 
-use std::collections::HashMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corqtt_codec::namespace;
-use corqtt_settings::side_file::Block;
-use corqtt_topics::acl::Matching;
+use corqtt_settings::side_file::{Block, Field};
+use corqtt_topics::acl::{Matching, Rules};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::Value;
 
-use self::keys::Key;
-use super::stored_rules::Json;
-use super::{Logins, Source, Token, no_rules, read_matching, text_or};
+use self::claims::{Claims, Unreadable};
+pub(crate) use self::key_ring::KeyRing;
+use self::keys::{Key, KeySet};
+use self::provider::Provider;
+use self::roles::Roles;
+use super::{Credential, Logins, Source, Token, no_rules, read_matching, tenant_in, text_or};
+use crate::fingerprint::Fingerprint;
 use crate::refusal::Refusal;
 
 /// Keeps a far `exp` within the range of the shard's timers.
@@ -27,32 +39,47 @@ const LIFETIME_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 pub(crate) struct Jwt(Arc<Terms>);
 
 struct Terms {
-    keys: Vec<Key>,
+    origin: KeyOrigin,
     /// All but the algorithms, which are each key's.
     validation: Validation,
     user_claim: String,
     acl_claim: String,
     tenant_claim: Option<String>,
+    roles: Option<Roles>,
     matching: Matching,
 }
 
-type Claims = HashMap<String, Json>;
+enum KeyOrigin {
+    File(KeySet),
+    Provider(Arc<Provider>),
+}
 
 impl Jwt {
-    pub(crate) fn read(root: &mut Block<'_>, warnings: &mut Vec<String>) -> Option<Self> {
+    /// `located` gets the warnings that name their own line of `file`.
+    pub(crate) fn read(
+        root: &mut Block<'_>,
+        file: &Path,
+        timeout: Duration,
+        warnings: &mut Vec<String>,
+        located: &mut Vec<String>,
+    ) -> Option<Self> {
         let mut validation = Validation::new(Algorithm::HS256);
         // the library rounds `exp` and `nbf`, so `lifetime` judges them
         validation.required_spec_claims.clear();
         validation.validate_exp = false;
         validation.validate_aud = false;
-        if let Some(issuer) = root.take("issuer").text() {
+        let (issuer, audiences) = (root.take("issuer"), root.take("audience").texts());
+        if let Some(issuer) = issuer.text() {
             validation.set_issuer(&[issuer]);
             validation.required_spec_claims.insert("iss".to_owned());
         }
-        if let Some(audience) = root.take("audience").text() {
-            validation.set_audience(&[audience]);
+        let origin = KeyOrigin::read(root, &issuer, timeout, warnings);
+        if !audiences.is_empty() {
+            validation.set_audience(&audiences);
             validation.validate_aud = true;
             validation.required_spec_claims.insert("aud".to_owned());
+        } else if matches!(origin, Some(KeyOrigin::Provider(_))) {
+            root.refuse("audience is required with keys that are fetched, since the provider signs tokens for other services too; set it to the aud claim of the broker's tokens");
         } else {
             warnings.push("audience is not set, so a token that was issued for another service is accepted too; set audience to the aud claim of the broker's tokens".to_owned());
         }
@@ -60,8 +87,9 @@ impl Jwt {
             user_claim: text_or(root, "user-claim", "sub"),
             acl_claim: text_or(root, "acl-claim", "acl"),
             tenant_claim: root.take("tenant-claim").text(),
+            roles: Roles::read(root, file, located),
             matching: read_matching(root),
-            keys: keys::read(root, warnings)?,
+            origin: origin?,
             validation,
         })))
     }
@@ -76,16 +104,23 @@ impl Jwt {
             && (password.starts_with(b"eyJ") || jsonwebtoken::decode_header(password).is_ok())
     }
 
-    /// Verifies that `token` is valid now and was issued for `name`.
-    pub(crate) fn verify(&self, name: &str, token: &[u8]) -> Result<Token, Refusal> {
+    /// Verifies that `token` is valid now and was issued for `name`. Without `needs_rules`, rules and roles that cannot be read
+    /// count as none.
+    pub(crate) fn verify(
+        &self,
+        keys: &KeySet,
+        name: &str,
+        token: &[u8],
+        needs_rules: bool,
+    ) -> Result<Token, Refusal> {
         let terms = &*self.0;
-        let claims = terms
-            .claims(token)
+        let (claims, key) = terms
+            .claims(keys, token)
             .map_err(|error| Refusal::login(cause(&error)))?;
-        let is_own = match claims.get(&terms.user_claim) {
-            Some(Json::Other(Value::String(user))) => user == name,
+        let is_own = match claims.read::<Value>(&terms.user_claim) {
+            Ok(Some(Value::String(user))) => user == name,
             // issuers whose users have numeric ids often leave them unquoted
-            Some(Json::Other(Value::Number(user))) if !user.is_f64() => user.to_string() == name,
+            Ok(Some(Value::Number(user))) if !user.is_f64() => user.to_string() == name,
             _ => return Err(Refusal::login(missing(&terms.user_claim))),
         };
         if name.is_empty() || !is_own {
@@ -93,34 +128,81 @@ impl Jwt {
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let expires_in = lifetime(&claims, now.unwrap_or_default()).map_err(Refusal::login)?;
-        let tenant = terms
-            .tenant_claim
-            .as_ref()
-            .and_then(|claim| match claims.get(claim)? {
-                Json::Other(value) => super::tenant_in(value),
-                _ => Some(String::new()),
-            });
-        if !tenant.as_deref().is_none_or(namespace::is_name) {
-            return Err(Refusal::revoked(
-                "the token's tenant is empty, or no valid name",
-            ));
-        }
-        let rules = claims.get(&terms.acl_claim);
+        let tenant = terms.tenant(&claims)?;
+        let (own, roles) = match terms.rules_and_roles(&claims) {
+            Err(_) if !needs_rules => (no_rules(), Box::default()),
+            read => read?,
+        };
+        let credential = Credential {
+            key,
+            own: (!roles.is_empty()).then(|| own.clone()),
+            roles,
+        };
         Ok(Token {
             tenant,
-            rules: rules.map_or_else(no_rules, |rules| rules.rules(terms.matching)),
+            rules: self.rules(&credential, own),
+            credential,
             expires_in,
         })
+    }
+
+    /// The rules of a token by the current roles. `held` are those that its client has.
+    pub(crate) fn rules(&self, credential: &Credential, held: Arc<Rules>) -> Arc<Rules> {
+        match (&credential.own, &self.0.roles) {
+            (None, _) => held,
+            (Some(own), None) => own.clone(),
+            (Some(own), Some(roles)) => roles.join(own, &credential.roles, self.0.matching),
+        }
+    }
+
+    /// Refuses a token that does not even claim to be of this issuer. Nothing is verified.
+    fn check_claimed_issuer(&self, token: &[u8]) -> Result<(), Refusal> {
+        #[derive(serde::Deserialize)]
+        struct Claimed {
+            iss: String,
+        }
+        let Some(issuers) = &self.0.validation.iss else {
+            return Ok(());
+        };
+        match jsonwebtoken::dangerous::insecure_decode_claims::<Claimed>(token) {
+            Ok(claimed) if issuers.contains(&claimed.iss) => Ok(()),
+            _ => Err(Refusal::login(cause(&ErrorKind::InvalidIssuer))),
+        }
+    }
+}
+
+impl KeyOrigin {
+    fn read(
+        root: &mut Block<'_>,
+        issuer: &Field<'_>,
+        timeout: Duration,
+        warnings: &mut Vec<String>,
+    ) -> Option<Self> {
+        let files = keys::FILES.map(|(name, reader)| (root.take(name), reader));
+        let files = Vec::from_iter(files.iter().filter(|(field, _)| field.is_present()));
+        let of_provider = provider::Fields::take(root);
+        let has_url = of_provider.url.is_present();
+        let is_discovered = issuer.text().is_some_and(|text| text.contains("://"));
+        match files[..] {
+            [(field, reader)] if !has_url => {
+                of_provider.refuse_unused();
+                keys::read(field, *reader, warnings).map(Self::File)
+            }
+            [] if has_url || is_discovered => {
+                let provider = Provider::read(&of_provider, issuer, timeout)?;
+                Some(Self::Provider(Arc::new(provider)))
+            }
+            _ => {
+                root.refuse("name exactly one of secret-file, public-key, jwks-file and jwks-url, or none of them and the issuer's URL");
+                None
+            }
+        }
     }
 }
 
 /// How long the token stays valid. `now` counts from 1970, like the claims, which may have fractions (RFC 7519, section 2).
 fn lifetime(claims: &Claims, now: Duration) -> Result<Duration, String> {
-    let time = |name: &str| match claims.get(name) {
-        None | Some(Json::Other(Value::Null)) => Ok(None),
-        Some(Json::Other(Value::Number(seconds))) => Ok(seconds.as_f64()),
-        Some(_) => Err(missing(name)),
-    };
+    let time = |name: &str| claims.read::<f64>(name).map_err(|Unreadable| missing(name));
     let now_secs = now.as_secs_f64();
     let left_secs = time("exp")?.ok_or_else(|| missing("exp"))? - now_secs;
     if left_secs <= 0.0 {
@@ -141,19 +223,25 @@ fn missing(claim: &str) -> String {
     format!("the token has no valid claim {claim}")
 }
 
+/// The token is valid, so no other source is asked.
+fn unreadable(claim: &str, expected: &str) -> Refusal {
+    Refusal::revoked(format!(
+        "the token's claim {claim} cannot be read; expected {expected}"
+    ))
+}
+
 impl Terms {
-    fn claims(&self, token: &[u8]) -> Result<Claims, ErrorKind> {
+    /// The claims, and the key that has signed them.
+    fn claims(&self, keys: &KeySet, token: &[u8]) -> Result<(Claims, Fingerprint), ErrorKind> {
         let header = jsonwebtoken::decode_header(token).map_err(|error| error.into_kind())?;
-        let is_candidate = |key: &&Key| {
-            key.algorithms.contains(&header.alg)
-                && (key.id.is_none() || header.kid.is_none() || key.id == header.kid)
-        };
+        let is_candidate =
+            |key: &&Key| key.algorithms.contains(&header.alg) && key.fits(header.kid.as_deref());
         let mut validation = self.validation.clone();
         validation.algorithms = vec![header.alg];
         let mut failure = ErrorKind::InvalidAlgorithm;
-        for key in self.keys.iter().filter(is_candidate) {
+        for key in keys.0.iter().filter(is_candidate) {
             match jsonwebtoken::decode(token, &key.key, &validation) {
-                Ok(token) => return Ok(token.claims),
+                Ok(token) => return Ok((token.claims, key.fingerprint)),
                 // the error of the key that signed it says the most
                 Err(error)
                     if matches!(
@@ -167,6 +255,35 @@ impl Terms {
             }
         }
         Err(failure)
+    }
+
+    fn tenant(&self, claims: &Claims) -> Result<Option<String>, Refusal> {
+        let Some(claim) = &self.tenant_claim else {
+            return Ok(None);
+        };
+        let tenant = claims.read::<Value>(claim);
+        match tenant.map(|value| value.as_ref().and_then(tenant_in)) {
+            Ok(tenant) if tenant.as_deref().is_none_or(namespace::is_name) => Ok(tenant),
+            _ => Err(unreadable(claim, "a tenant's name, or a list of one")),
+        }
+    }
+
+    fn rules_and_roles(&self, claims: &Claims) -> Result<(Arc<Rules>, Box<[String]>), Refusal> {
+        let rules = claims.rules(&self.acl_claim, self.matching);
+        let rules = rules.map_err(|Unreadable| {
+            unreadable(
+                &self.acl_claim,
+                "an object from topic filter to 0, 1, 2 or 3",
+            )
+        })?;
+        let roles = match &self.roles {
+            Some(roles) => {
+                let refusal = |Unreadable| unreadable(&roles.claim, "a text, or a list of texts");
+                roles.known(claims.names(&roles.claim).map_err(refusal)?)
+            }
+            None => Box::default(),
+        };
+        Ok((rules.unwrap_or_else(no_rules), roles))
     }
 }
 
@@ -187,7 +304,12 @@ fn cause(error: &ErrorKind) -> String {
 
 impl Source for Jwt {
     fn place(&self) -> String {
-        "JSON Web Tokens".to_owned()
+        match &self.0.origin {
+            KeyOrigin::File(_) => "JSON Web Tokens".to_owned(),
+            KeyOrigin::Provider(provider) => {
+                format!("JSON Web Tokens with keys from {}", provider.url)
+            }
+        }
     }
 
     fn logins(&self) -> Logins<'_> {

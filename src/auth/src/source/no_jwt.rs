@@ -1,7 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Stands for the source of tokens in a build that leaves it out. No value of it exists.
 
-use super::Token;
+use std::sync::Arc;
+
+use corqtt_topics::acl::Rules;
+
+use super::{Credential, KeyContext, Token};
+use crate::fingerprint::Fingerprint;
 use crate::refusal::Refusal;
 
 #[derive(Clone)]
@@ -16,7 +21,39 @@ impl Jwt {
         false
     }
 
-    pub(crate) const fn verify(&self, _name: &str, _token: &[u8]) -> Result<Token, Refusal> {
+    pub(crate) const fn verify(
+        &self,
+        _keys: &KeySet,
+        _name: &str,
+        _token: &[u8],
+        _needs_rules: bool,
+    ) -> Result<Token, Refusal> {
+        match *self {}
+    }
+
+    pub(crate) fn rules(&self, _credential: &Credential, _held: Arc<Rules>) -> Arc<Rules> {
+        match *self {}
+    }
+}
+
+pub(crate) struct KeySet;
+
+pub(crate) enum KeyRing {}
+
+impl KeyRing {
+    pub(crate) const fn new(jwt: &Jwt, _earlier: Option<&Self>, _context: &KeyContext) -> Self {
+        match *jwt {}
+    }
+
+    pub(crate) const fn start(&self) {
+        match *self {}
+    }
+
+    pub(crate) async fn keys_for(&self, _jwt: &Jwt, _token: &[u8]) -> Result<KeySet, Refusal> {
+        match *self {}
+    }
+
+    pub(crate) async fn has(&self, _key: Fingerprint) -> bool {
         match *self {}
     }
 }

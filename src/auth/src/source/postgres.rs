@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use corqtt_settings::side_file::Block;
 use corqtt_tls::database::{SSL_MODES, connect_postgres};
+use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio_postgres::error::{ErrorPosition, SqlState};
 use tokio_postgres::{Client, Config, SimpleQueryMessage};
@@ -24,6 +25,8 @@ pub(crate) struct Postgres {
     config: Config,
     tls: Tls,
     place: String,
+    server: (String, u16),
+    timeout: Duration,
 }
 
 pub(crate) struct Connection {
@@ -70,6 +73,8 @@ pub(crate) fn read(
         config,
         tls: Tls::read(&mut block, mode, files),
         place: format!("PostgreSQL at {}:{}", dsn.host, dsn.port),
+        server: (dsn.host, dsn.port),
+        timeout,
     };
     Sql::read(root, &mut block, database, timeout, warnings)
 }
@@ -116,9 +121,13 @@ impl Database for Postgres {
     }
 
     async fn connect(&self) -> Result<Connection, Error> {
-        let (client, socket) = connect_postgres(&self.config, &self.tls)
-            .await
-            .map_err(sort)?;
+        let mut config = self.config.clone();
+        // the library tries the addresses in turn, each for this long
+        let addresses = lookup_host(self.server.clone()).await;
+        if let Ok(count @ 2..) = u32::try_from(addresses.map_or(0, Iterator::count)) {
+            config.connect_timeout(self.timeout / count);
+        }
+        let (client, socket) = connect_postgres(&config, &self.tls).await.map_err(sort)?;
         let mut driver = JoinSet::new();
         // the client's next request reports a broken connection
         driver.spawn_local(async move { drop(socket.await) });

@@ -43,15 +43,20 @@ pub(super) enum Json {
 impl Json {
     /// Reads an object from filter to integer, in which `null` denies its filter. Any other shape denies everything.
     pub(super) fn rules(&self, matching: Matching) -> Arc<Rules> {
+        self.readable_rules(matching).unwrap_or_else(no_rules)
+    }
+
+    /// As [`Self::rules`], but `None` for another shape.
+    pub(super) fn readable_rules(&self, matching: Matching) -> Option<Arc<Rules>> {
         let Self::Object(Members(members)) = self else {
-            return no_rules();
+            return None;
         };
         let rule = |(filter, access): &(String, Value)| match access {
             Value::Null => Some((filter.clone(), DENY)),
             _ => Some((filter.clone(), access.as_i64()?)),
         };
         let stored: Option<Vec<_>> = members.iter().map(rule).collect();
-        stored.map_or_else(no_rules, |stored| compile(&stored, matching))
+        Some(compile(&stored?, matching))
     }
 }
 

@@ -30,6 +30,8 @@ pub(crate) struct Users {
     /// Of the users with their rules, and of the rules of all users. They leave out the passwords, whose salts may differ
     /// between nodes.
     pub(crate) digests: (u64, u64),
+    /// The users are those of a password file of mosquitto.
+    pub(crate) is_of_mosquitto: bool,
 }
 
 impl Users {
@@ -82,7 +84,10 @@ impl Users {
             ));
         }
         located.extend(std::mem::take(&mut contents.warnings).into_lines());
-        Self::compile(contents, scheme, matching, path)
+        Self {
+            is_of_mosquitto: passwords.is_present(),
+            ..Self::compile(contents, scheme, matching, path)
+        }
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
@@ -122,6 +127,7 @@ impl Users {
                 .collect(),
             accounts: contents.accounts,
             digests,
+            is_of_mosquitto: false,
             scheme,
         }
     }

@@ -57,7 +57,9 @@ pub(super) fn ban(ctl: &Context, order: &BanOrder) -> Result<()> {
     let seconds = order.duration.map(|time| time.as_secs().max(1));
     let body = json!({"kind": kind, "value": value, "reason": order.reason, "seconds": seconds});
     let answer = ctl.send(Method::POST, BANS_ROUTE, &body)?;
-    ctl.changed(&answer, &format!("banned {value}"))
+    let note = answer["note"].as_str().map(|note| format!("; {note}"));
+    let note = note.unwrap_or_default();
+    ctl.changed(&answer, &format!("banned {value}{note}"))
 }
 
 pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> Result<()> {

@@ -1,15 +1,83 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Joins mosquitto's CA file and CA directory into the one file that `ca-cert` takes.
+//! Joins mosquitto's CA file and CA directory into the one file that `ca-cert` or `server-chain` takes.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use corqtt_tls as tls;
+use rustls::pki_types::CertificateDer;
 
-use super::directive::Directive;
+use super::directive::{Directive, Section};
 use super::files::Files;
 use super::report::Report;
+
+/// The `cafile` and `capath` of a listener.
+pub(super) struct Authorities {
+    cafile: Option<(Directive, PathBuf)>,
+    capath: Option<Directive>,
+    /// What [`Self::file`] has returned.
+    file: Option<PathBuf>,
+}
+
+impl Authorities {
+    pub(super) fn read(section: &mut Section) -> anyhow::Result<Self> {
+        let with_path = |line: Directive| line.path().map(|path| (line, path));
+        Ok(Self {
+            cafile: section.only("cafile")?.map(with_path).transpose()?,
+            capath: section.only("capath")?,
+            file: None,
+        })
+    }
+
+    pub(super) fn lines(&self) -> impl Iterator<Item = &Directive> {
+        self.cafile.iter().map(|(line, _)| line).chain(&self.capath)
+    }
+
+    /// The one file with all their certificates.
+    pub(super) fn file(
+        &mut self,
+        files: &mut Files,
+        report: &mut Report,
+    ) -> anyhow::Result<Option<PathBuf>> {
+        if self.file.is_none() {
+            self.file = ca_cert(self.cafile(), self.capath.clone(), files, report)?;
+        }
+        Ok(self.file.clone())
+    }
+
+    /// The value for `server-chain`. OpenSSL completes a `certfile` that has only the server's certificate from the CAs.
+    pub(super) fn server_chain(
+        &mut self,
+        certfile: &Path,
+        files: &mut Files,
+        report: &mut Report,
+    ) -> Option<PathBuf> {
+        // the check of the settings names a certfile that cannot be read
+        let own = tls::pem::certificates(certfile).ok()?;
+        let is_needed = match self.certificates() {
+            _ if own.len() > 1 => false,
+            Ok(all) => !tls::issuers::intermediates(&own, &all).is_empty(),
+            // so that the check names the file
+            Err(_) => return self.cafile().filter(|_| self.capath.is_none()),
+        };
+        is_needed.then(|| self.file(files, report).ok()?)?
+    }
+
+    /// Why OpenSSL does not trust one of the CAs, if it does not.
+    pub(super) fn distrust(&self) -> Option<anyhow::Error> {
+        tls::issuers::check_rooted(&self.certificates().ok()?).err()
+    }
+
+    fn cafile(&self) -> Option<PathBuf> {
+        self.cafile.as_ref().map(|(_, path)| path.clone())
+    }
+
+    fn certificates(&self) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+        let directory = self.capath.as_ref().map(Directive::path).transpose()?;
+        certificates(self.cafile(), directory.as_deref())
+    }
+}
 
 /// The value for `ca-cert`. Without a `capath` it is the `cafile` itself.
 pub(super) fn ca_cert(
@@ -35,22 +103,30 @@ pub(super) fn ca_cert(
 
 /// Copies only certificates, since a file may also hold a private key.
 fn bundle(cafile: Option<PathBuf>, directory: &Path) -> anyhow::Result<String> {
-    let mut paths = BTreeSet::from_iter(cafile);
-    for entry in directory
-        .read_dir()
-        .with_context(|| format!("cannot read {}", directory.display()))?
-    {
-        paths.extend(Some(entry?.path()).filter(|path| is_hashed(path) && path.exists()));
-    }
+    let all = certificates(cafile, Some(directory))?;
     ensure!(
-        !paths.is_empty(),
+        !all.is_empty(),
         "mosquitto finds no certificate there; run `openssl rehash` on the directory"
     );
-    let mut text = String::new();
-    for path in paths {
-        text += &tls::issue::to_pem(&tls::pem::certificates(&path)?);
+    Ok(tls::issue::to_pem(&all))
+}
+
+fn certificates(
+    cafile: Option<PathBuf>,
+    directory: Option<&Path>,
+) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let mut paths = BTreeSet::from_iter(cafile);
+    if let Some(directory) = directory {
+        let entries = directory.read_dir();
+        for entry in entries.with_context(|| format!("cannot read {}", directory.display()))? {
+            paths.extend(Some(entry?.path()).filter(|path| is_hashed(path) && path.exists()));
+        }
     }
-    Ok(text)
+    let mut all = Vec::new();
+    for path in paths {
+        all.extend(tls::pem::certificates(&path)?);
+    }
+    Ok(all)
 }
 
 /// OpenSSL trusts only the files with names like `9d66eef0.0`.

@@ -7,13 +7,15 @@ use std::path::PathBuf;
 
 use corqtt_codec::namespace::{NAME_RULE, is_name};
 use corqtt_settings::{Address, Host};
+use corqtt_tls::revocation;
 
 use super::access::{Access, Certificate};
+use super::authorities::Authorities;
 use super::directive::{Directive, Section, address, words};
 use super::files::Files;
+use super::leftovers;
 use super::report::Report;
 use super::yaml::{Item, Map, Node};
-use super::{authorities, leftovers};
 
 /// Where mosquitto listens if its configuration has no listener.
 pub(super) const LOCAL_ONLY: &str = "localhost:1883";
@@ -154,6 +156,12 @@ impl Listener {
                 }
             }
         }
+        if let (Socket::Tcp(address), Some(origin)) = (&socket, &origin)
+            && is_websocket
+            && matches!(address.host, Host::Ip(IpAddr::V4(_)))
+        {
+            report.note(origin, "corqtt listens only on this address; mosquitto with libwebsockets may have listened on all, so remove the address if clients use another");
+        }
         let connections = section.number("max_connections", -1..=i64::MAX)?;
         block.set_some("max-connections", connections.filter(|&max| max > 0));
 
@@ -199,7 +207,8 @@ impl Listener {
         report: &mut Report,
     ) -> anyhow::Result<()> {
         let block = &mut self.item.block;
-        block.set_some("tls.server-cert", section.path("certfile")?);
+        let certfile = section.path("certfile")?;
+        block.set_some("tls.server-cert", certfile.clone());
         block.set_some("tls.server-key", section.path("keyfile")?);
         if let Some(line) = section.last("tls_version") {
             match line.choice(&[
@@ -213,13 +222,14 @@ impl Listener {
             }
         }
         let uses_identity = section.enabled("use_identity_as_username")?.is_some();
-        if section.enabled("require_certificate")?.is_none() {
+        let mut authorities = Authorities::read(section)?;
+        let chain = certfile.and_then(|own| authorities.server_chain(&own, files, report));
+        let has_chain = chain.is_some();
+        block.set_some("tls.server-chain", chain);
+        let Some(required) = section.enabled("require_certificate")? else {
             // `ca-cert` would require a certificate of every client
-            for line in ["cafile", "capath"]
-                .into_iter()
-                .flat_map(|name| section.all(name))
-            {
-                report.note(&line, "unused without require_certificate; put intermediate certificates into the certfile");
+            for line in authorities.lines().filter(|_| !has_chain) {
+                report.note(line, "unused without require_certificate, since the certfile's chain needs nothing from it");
             }
             if uses_identity {
                 self.comment_out(
@@ -228,19 +238,26 @@ impl Listener {
                 );
             }
             return Ok(());
-        }
-        block.set_some("tls.crl", section.path("crlfile")?);
-        match authorities::ca_cert(
-            section.path("cafile")?,
-            section.only("capath")?,
-            files,
-            report,
-        )? {
+        };
+        report.note(&required, "client certificates must be of X.509 version 3, without CA:TRUE, and not signed with ECDSA and SHA-512; check one with `openssl x509 -noout -text`");
+        let crl = section.path("crlfile")?;
+        block.set_some("tls.crl", crl.clone());
+        match authorities.file(files, report)? {
             Some(path) => block.set("tls.ca-cert", path),
             None => self.comment_out(
                 "require_certificate admits nobody here; add a cafile",
                 report,
             ),
+        }
+        if let Some(why) = authorities.distrust() {
+            self.comment_out(
+                &format!("corqtt would admit clients that mosquitto refuses, since {why}"),
+                report,
+            );
+        }
+        // the check of the settings names a list that cannot be read
+        if crl.is_some_and(|path| revocation::is_overdue(&path).unwrap_or(false)) {
+            self.comment_out("mosquitto refuses the clients of a CA whose revocation list has expired, and corqtt would not; renew the crlfile", report);
         }
         self.access.certificate = Some(if uses_identity {
             // mosquitto prefers the common name to the subject

@@ -114,6 +114,9 @@ impl<'a> Node<'a> {
             if let Some(ranges) = self.settings.forwarded_from.get(&listener.id) {
                 node_state = node_state.with_reverse_proxies(number, networks(ranges));
             }
+            if let Some(ranges) = self.settings.proxy_certificates_from.get(&listener.id) {
+                node_state = node_state.with_certificate_proxies(number, networks(ranges));
+            }
         }
         if self.settings.cluster.is_none() {
             node_state

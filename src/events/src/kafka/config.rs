@@ -9,7 +9,7 @@ use std::time::Duration;
 use corqtt_codec::TopicFilter;
 use corqtt_port::bridge::Rules;
 use corqtt_settings::side_file::{self, Block, Field};
-use corqtt_settings::{Address, BufferFull, Host, Secret, Settings, SettingsError};
+use corqtt_settings::{Address, BufferFull, ExtendedSettings, Host, Secret, SettingsError};
 use corqtt_tls as tls;
 use kafka_protocol::records::Compression;
 
@@ -82,10 +82,12 @@ impl Config {
     ///
     /// # Errors
     /// Each problem with file, line and key.
-    pub fn of(settings: &Settings) -> Result<Option<Self>, SettingsError> {
+    pub fn of(settings: &ExtendedSettings) -> Result<Option<Self>, SettingsError> {
         let build = |root: &mut Block<'_>| Self::build(root, &settings.node_name);
         let file = settings.bridge.as_ref().map(|bridge| &bridge.file);
-        file.map(|file| side_file::read(file, build)).transpose()
+        let conf_dir = settings.conf_dir.as_deref();
+        file.map(|file| side_file::read_with(conf_dir, file, build))
+            .transpose()
     }
 
     #[cfg(test)]

@@ -67,6 +67,8 @@ impl Endpoint {
                 .default_headers(headers.clone())
                 .redirect(redirect::Policy::none())
                 .timeout(timeout)
+                // is divided among the host's addresses
+                .connect_timeout(timeout)
                 .pool_idle_timeout(IDLE_MAX)
                 .pool_max_idle_per_host(idle_max)
                 .build()

@@ -13,17 +13,18 @@ use quinn::{EndpointConfig, ServerConfig, TransportConfig, VarInt};
 use rustls::server::ServerSessionMemoryCache;
 use rustls::version::TLS13;
 
+use super::session::Sessions;
+
 const ALPN: &[u8] = b"mqtt";
 /// MQTT connections on one QUIC connection.
 const STREAMS_MAX: u32 = 100;
 /// Received bytes that no shard has read, per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
-const CONNECTION_WINDOW_BYTES: u32 = 512 << 10;
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 512 << 10;
 /// Unacknowledged bytes per connection. When a network fails, each of its subscribers holds this much at once.
 const SEND_WINDOW_BYTES: u64 = 128 << 10;
-/// An MQTT keep-alive may be hours long, so the listener pings by itself. That also keeps NAT bindings open.
-const PING_INTERVAL: Duration = Duration::from_secs(15);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Above one and a half times the longest MQTT keep-alive. The client's own idle timeout counts if it is shorter.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(28 * 3600);
 /// TLS sessions that can be resumed. rustls takes early data only for sessions that the server stores.
 const SESSIONS_MAX: usize = 16 * 1024;
 /// Handshakes that wait to be looked at, and the bytes of all their packets.
@@ -31,7 +32,7 @@ const INCOMING_MAX: usize = 4096;
 const INCOMING_BYTES_MAX: u64 = 8 << 20;
 
 /// Derives the key for stateless resets from the listener's private key, so that a restarted broker can tell the clients of
-/// its previous process that their connections are gone. They would otherwise wait for `IDLE_TIMEOUT`.
+/// its previous process that their connections are gone. They would otherwise wait for their idle timeout.
 pub(super) fn endpoint(
     node_name: &str,
     listener: &Listener,
@@ -53,9 +54,8 @@ pub(super) fn server(terms: &Terms, zero_rtt: bool) -> anyhow::Result<ServerConf
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
         .send_window(SEND_WINDOW_BYTES)
-        .keep_alive_interval(Some(PING_INTERVAL))
         .max_idle_timeout(Some(IDLE_TIMEOUT.try_into()?));
-    let mut server = ServerConfig::with_crypto(Arc::new(tls));
+    let mut server = ServerConfig::with_crypto(Arc::new(Sessions(Arc::new(tls))));
     server
         .transport_config(Arc::new(transport))
         .max_incoming(INCOMING_MAX)

@@ -4,6 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,11 +21,15 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::probes::{self, KeepAlive, KeepAlives};
+use super::session::Handshake;
 use super::stream::{self, READ_TIMEOUT};
 use super::unused::{Slot, Unused};
 
 /// File descriptors that streams leave to the store and the other listeners; at most a quarter of all.
 const SPARE_DESCRIPTORS: u64 = 256;
+/// A handshake that makes progress has this many times `connect-timeout`.
+const HANDSHAKE_TIMEOUTS: u32 = 3;
 
 /// Passes a listener's streams to the shards, round-robin.
 pub(super) struct Shards {
@@ -107,14 +112,16 @@ impl Connection {
         let (shards, remote) = (self.shards, self.handshake.remote_address());
         // No stream is accepted before the handshake is complete, so replayed early data has no effect.
         let handshake = tokio::select! {
-            handshake = timeout(self.timeout, self.handshake) => handshake,
+            handshake = complete(self.handshake, self.timeout, &self.unused) => handshake,
             _ = stopped.changed() => return,
         };
-        let connection = match handshake {
-            Ok(Ok(connection)) => connection,
-            Ok(Err(error)) => return shards.failed(remote, &error),
-            Err(_) => return shards.limited(remote, Limited::ConnectTimeout),
+        let (connection, idle_timeout) = match handshake {
+            Ok((connection, handshake)) => (connection, handshake.idle_timeout),
+            Err(Some(error)) => return shards.failed(remote, &error),
+            Err(None) => return shards.limited(remote, Limited::ConnectTimeout),
         };
+        let keep_alives = KeepAlives::default();
+        let mut dead = pin!(probes::until_dead(&connection, &keep_alives, idle_timeout));
         let mut slot = Some(self.slot);
         let mut streams = JoinSet::new();
         let mut had_stream = false;
@@ -126,7 +133,8 @@ impl Connection {
                         shards.limited(remote, Limited::Descriptors);
                         continue;
                     };
-                    streams.spawn(stream::relay(send, receive, socket));
+                    let keep_alive = KeepAlive::new(keep_alives.clone());
+                    streams.spawn(stream::relay(send, receive, socket, keep_alive));
                     drop(slot.take());
                     had_stream = true;
                 }
@@ -144,6 +152,10 @@ impl Connection {
                     }
                     break;
                 }
+                () = &mut dead => {
+                    connection.close(VarInt::from_u32(0), b"");
+                    break;
+                }
                 _ = stopped.changed() => break,
             }
         }
@@ -154,5 +166,27 @@ impl Connection {
             let _ = timeout(READ_TIMEOUT, connection.closed()).await;
         }
         connection.close(VarInt::from_u32(0), b"");
+    }
+}
+
+/// Waits for the end of a handshake. The error is `None` if the time is up.
+async fn complete(
+    handshake: Connecting,
+    limit: Duration,
+    unused: &Unused,
+) -> Result<(quinn::Connection, Handshake), Option<ConnectionError>> {
+    // on a server this always succeeds, and gives access to the counts of packets
+    let (connection, mut ended) = handshake.into_0rtt().map_err(|_| None)?;
+    if timeout(limit, &mut ended).await.is_err() {
+        // unlike a first flight, an acknowledgement shows that somebody listens at that address
+        let has_progress = connection.stats().frame_rx.acks > 0;
+        let permit = unused.slow_handshakes.try_acquire().ok();
+        let _permit = permit.filter(|_| has_progress).ok_or(None)?;
+        let more = limit * (HANDSHAKE_TIMEOUTS - 1);
+        timeout(more, ended).await.map_err(|_| None)?;
+    }
+    match Handshake::of(&connection).filter(|handshake| handshake.is_complete) {
+        Some(handshake) => Ok((connection, handshake)),
+        None => Err(connection.close_reason()),
     }
 }

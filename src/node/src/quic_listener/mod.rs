@@ -8,6 +8,8 @@ mod config;
 mod connection;
 mod endpoint;
 mod memory;
+mod probes;
+mod session;
 mod stream;
 mod unused;
 

@@ -13,6 +13,8 @@ use rustix::net::{Shutdown, shutdown};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::probes::KeepAlive;
+
 const READ_BYTES: usize = 64 * 1024;
 /// How long a stream outlives its socket, for the client to take the last bytes.
 pub(super) const LINGER: Duration = Duration::from_secs(5);
@@ -24,8 +26,13 @@ thread_local! {
 }
 
 /// Runs until the shard has closed its end and the client has the last bytes, or the client reads no more.
-pub(super) async fn relay(mut send: SendStream, mut receive: RecvStream, socket: UnixStream) {
-    copy(&mut send, &mut receive, &socket).await;
+pub(super) async fn relay(
+    mut send: SendStream,
+    mut receive: RecvStream,
+    socket: UnixStream,
+    keep_alive: KeepAlive,
+) {
+    copy(&mut send, &mut receive, &socket, keep_alive).await;
     // A client that acknowledges nothing must not hold a file descriptor that no limit counts any more.
     drop(socket);
     if timeout(LINGER, send.stopped()).await.is_err() {
@@ -33,8 +40,13 @@ pub(super) async fn relay(mut send: SendStream, mut receive: RecvStream, socket:
     }
 }
 
-async fn copy(send: &mut SendStream, receive: &mut RecvStream, socket: &UnixStream) {
-    let mut inbound = pin!(to_shard(receive, socket));
+async fn copy(
+    send: &mut SendStream,
+    receive: &mut RecvStream,
+    socket: &UnixStream,
+    mut keep_alive: KeepAlive,
+) {
+    let mut inbound = pin!(to_shard(receive, socket, &mut keep_alive));
     let mut outbound = pin!(to_client(socket, send));
     tokio::select! {
         // The shard sees the end of the stream, and closes.
@@ -51,8 +63,9 @@ async fn copy(send: &mut SendStream, receive: &mut RecvStream, socket: &UnixStre
     }
 }
 
-async fn to_shard(receive: &mut RecvStream, socket: &UnixStream) {
+async fn to_shard(receive: &mut RecvStream, socket: &UnixStream, keep_alive: &mut KeepAlive) {
     while let Ok(Some(chunk)) = receive.read_chunk(READ_BYTES, true).await {
+        keep_alive.handle_bytes(&chunk.bytes);
         if write(socket, chunk.bytes).await.is_err() {
             break;
         }

@@ -7,14 +7,18 @@ use std::sync::{Arc, Mutex};
 
 use corqtt_port::locks::lock;
 use corqtt_shards::Limited;
+use tokio::sync::Semaphore;
 
 const UNUSED_MAX: usize = 1024;
 /// Above this many, a client first proves that it receives at its address, so that forged addresses take no slot.
 const UNVALIDATED_MAX: usize = UNUSED_MAX / 4;
+/// Handshakes that go on beyond `connect-timeout`. They leave most slots to those that finish in time.
+const SLOW_MAX: usize = UNUSED_MAX / 8;
 
 pub(super) struct Unused {
     /// `connections-per-ip`; 0 is no limit.
     per_ip_max: u32,
+    pub(super) slow_handshakes: Semaphore,
     counts: Mutex<Counts>,
 }
 
@@ -34,6 +38,7 @@ impl Unused {
     pub(super) fn new(per_ip_max: u32) -> Arc<Self> {
         Arc::new(Self {
             per_ip_max,
+            slow_handshakes: Semaphore::new(SLOW_MAX),
             counts: Mutex::default(),
         })
     }

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds access settings that are set but have no effect, and so may admit clients that the operator meant to keep out.
 
+use std::collections::BTreeMap;
+
 use super::Builder;
 use crate::choices::{AuthSource, AuthWay};
 use crate::layers::Origin;
-use crate::value::Value;
+use crate::value::{Cidr, Value};
 use crate::{AuthSettings, ListenerSettings};
 
 /// Settings that have an effect only if some listener checks logins.
@@ -22,6 +24,7 @@ impl Builder<'_> {
         &mut self,
         auth: &AuthSettings,
         listeners: &[ListenerSettings],
+        certificate_proxies: &BTreeMap<String, Vec<Cidr>>,
     ) -> Vec<String> {
         let checks =
             |listener: &&ListenerSettings| listener.auth.unwrap_or(auth.way) != AuthWay::Anonymous;
@@ -34,7 +37,8 @@ impl Builder<'_> {
             [
                 self.listeners_left_open(listeners)
                     .filter(|_| auth.way == AuthWay::Anonymous),
-                self.idle_certificate_user(&checking),
+                self.idle_certificate_user(&checking)
+                    .filter(|_| certificate_proxies.is_empty()),
             ]
         };
         let found = of_logins.into_iter().chain([self.idle_ca(listeners)]);

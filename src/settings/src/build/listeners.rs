@@ -2,12 +2,16 @@
 //! Settings of the MQTT and HTTP listeners, with their certificates.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use super::Builder;
-use crate::choices::{AuthSource, AuthWay, ListenerKind, TlsVersion};
+use crate::choices::{
+    AuthSource, AuthWay, CertificateTenant, CertificateUser, ListenerKind, TlsVersion,
+};
 use crate::error::Problem;
 use crate::layers::{Origin, Values};
 use crate::paths;
+use crate::sources::SourceSettings;
 use crate::value::{Address, Cidr};
 use crate::{AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, TlsSettings};
 
@@ -117,6 +121,42 @@ impl Builder<'_> {
         found
     }
 
+    /// `proxy-certificates-from` by listener id.
+    pub(super) fn proxy_certificates_from(
+        &mut self,
+        listeners: &[ListenerSettings],
+        blocks: &[&Values],
+        auth: &AuthSettings,
+        sources: &SourceSettings,
+    ) -> BTreeMap<String, Vec<Cidr>> {
+        let key = "mqtt.listeners[].proxy-certificates-from";
+        let mut found = BTreeMap::new();
+        for (listener, block) in listeners.iter().zip(blocks) {
+            let ranges: Vec<Cidr> = block.get(key);
+            let tls = listener.socket.tls();
+            let problem = if ranges.is_empty() {
+                continue;
+            } else if ranges.iter().any(|range| range.prefix_bits == 0) {
+                "a range of all addresses would let everybody log in as any user; list only the load balancers"
+            } else if listener.proxy_protocol_from.is_empty() {
+                "needs the PROXY header; list the load balancers in proxy-protocol-from too"
+            } else if auth.certificate_user != CertificateUser::CommonName {
+                "the PROXY header has only the common name; set auth.certificate-user to cn"
+            } else if sources.certificate_tenant != CertificateTenant::Off {
+                "the PROXY header has no tenant; use the listener's tenant or the users' in place of auth.certificate-tenant"
+            } else if listener.auth.unwrap_or(auth.way) == AuthWay::Anonymous {
+                "this listener checks no logins; remove auth: 0, or set auth.way"
+            } else if tls.is_some_and(|tls| tls.ca_cert.is_some()) {
+                "clients without a certificate would log in with the load balancer's; remove this listener's ca-cert"
+            } else {
+                found.insert(listener.id.clone(), ranges);
+                continue;
+            };
+            self.problems.extend(block.problem(key, problem));
+        }
+        found
+    }
+
     /// `max-record-bytes` by the id of each tls or wss listener with a limit: its own, else that of `mqtt.tls`. QUIC has no
     /// TLS records.
     pub(super) fn record_bytes_max(
@@ -220,6 +260,7 @@ impl Builder<'_> {
         let certificates = [
             "tls.server-cert",
             "tls.server-key",
+            "tls.server-chain",
             "tls.ca-cert",
             "tls.crl",
         ];
@@ -332,6 +373,18 @@ impl Builder<'_> {
             is_named,
         })
     }
+}
+
+/// `tls.server-chain` by listener id.
+pub(super) fn server_chains(
+    listeners: &[ListenerSettings],
+    blocks: &[&Values],
+) -> BTreeMap<String, PathBuf> {
+    let chain = |(listener, block): (&ListenerSettings, &&Values)| {
+        let path = block.path("mqtt.listeners[].tls.server-chain")?;
+        Some((listener.id.clone(), path))
+    };
+    listeners.iter().zip(blocks).filter_map(chain).collect()
 }
 
 fn socket_with_tls(kind: ListenerKind, address: Address, tls: TlsSettings) -> ListenerSocket {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
+use corqtt_auth::BanReach;
 use corqtt_port::inspect::Search;
 use corqtt_port::kernel::wall_ms;
 use corqtt_shards::{Ban, BanTarget};
@@ -68,6 +69,9 @@ pub(super) struct AddedBan {
     ban: BanRecord,
     /// The nodes that have not confirmed the ban.
     missing_nodes: Vec<String>,
+    /// Says whom the ban may miss.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    note: Option<&'static str>,
 }
 
 /// Bans on all nodes, in place of an earlier ban of the same value. Connected clients get 0x98 within a second.
@@ -91,7 +95,7 @@ pub(super) async fn add(
             "seconds must be 1 to {SECONDS_MAX}; without it, the ban does not expire"
         )));
     }
-    check_reach(&sources, &target).await?;
+    let note = check_reach(&sources, &target).await?;
     // a bare client id is also enforced by older releases
     let is_bare = matches!(target, BanTarget::ClientId(_))
         && reason.is_empty()
@@ -104,15 +108,23 @@ pub(super) async fn add(
     bans::add(&sources, &ban).await?;
     let missing_nodes = confirm(&sources, vec![ban.entry().into()], true).await;
     let ban = ban.into();
-    Ok(Json(AddedBan { ban, missing_nodes }))
+    Ok(Json(AddedBan {
+        ban,
+        missing_nodes,
+        note,
+    }))
 }
 
-/// Refuses a ban without a tenant if only tenants have such a user or client id. It would keep out nobody.
-pub(super) async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> Result<(), Failure> {
+/// Refuses a ban without a tenant if only tenants have such a user or client id. It would keep out nobody. Returns a note if
+/// that cannot be known.
+pub(super) async fn check_reach(
+    sources: &Arc<Sources>,
+    target: &BanTarget,
+) -> Result<Option<&'static str>, Failure> {
     if let Some(tenant) = sources.scope.tenant() {
-        return check_user_of(tenant, sources, target).await;
+        return check_user_of(tenant, sources, target).await.map(|()| None);
     } else if sources.api.tenants().is_none_or(|all| all.count() == 0) {
-        return Ok(());
+        return Ok(None);
     }
     let mut tenants = BTreeSet::<Option<String>>::new();
     match target {
@@ -136,10 +148,12 @@ pub(super) async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> R
                 );
             }
         }
-        _ => {}
+        _ => return Ok(None),
     }
-    let Some(Some(first)) = tenants.first() else {
-        return Ok(());
+    let first = match (tenants.first(), &sources.auth_admin) {
+        (Some(Some(first)), _) => first,
+        (None, Some(admin)) => return check_unseen(admin, target).await,
+        _ => return Ok(None),
     };
     let shown = tenants.iter().flatten().take(TENANTS_SHOWN_MAX);
     let names = Vec::from_iter(shown.map(String::as_str));
@@ -148,6 +162,24 @@ pub(super) async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> R
         target.describe().1,
         names.join(", ")
     )))
+}
+
+/// As [`check_reach`], for a name that no session and no tenant's account has. Its token may still name a tenant.
+async fn check_unseen(
+    admin: &corqtt_auth::Admin,
+    target: &BanTarget,
+) -> Result<Option<&'static str>, Failure> {
+    let name = target.describe().1;
+    let user = matches!(target, BanTarget::Username(_)).then(|| name.clone());
+    match admin.ban_reach(user).await? {
+        BanReach::AsListed => Ok(None),
+        BanReach::Partial => Ok(Some(
+            "the ban does not hold if the login names a tenant; for that, ban it with --tenant too",
+        )),
+        BanReach::Nobody => Err(Failure::conflict(format!(
+            "{name:?} can log in only to a tenant, where this ban would not hold; name the tenant with --tenant"
+        ))),
+    }
 }
 
 /// Refuses a tenant's ban of a user that is another tenant's, unless a client of this one has that name too.

@@ -37,6 +37,9 @@ pub(crate) struct System {
     listeners: Vec<ListenerInfo>,
     /// When each file of certificates expires.
     certificates: BTreeMap<String, String>,
+    /// The files that are due for renewal.
+    #[serde(default)]
+    certificates_due: Vec<String>,
     /// `null` if authentication is off.
     auth: Option<Service>,
     /// `null` without a bridge.
@@ -97,8 +100,9 @@ async fn describe(sources: &Sources) -> Result<System, Failure> {
         listeners: sources.api.listeners.clone(),
         certificates: expiry::times()
             .into_iter()
-            .map(|(file, secs)| (file, rfc3339(secs * 1000)))
+            .map(|(file, validity)| (file, rfc3339(validity.until_secs * 1000)))
             .collect(),
+        certificates_due: expiry::due_files(),
         auth,
         kafka,
         settings: sources.settings.borrow().clone(),

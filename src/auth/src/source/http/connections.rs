@@ -25,6 +25,7 @@ const REDIRECTS_MAX: usize = 10;
 
 pub(super) struct Connections {
     tls: ClientConfig,
+    timeout: Duration,
     client: RefCell<Client>,
     /// Whether the service has ever answered. Until then no connection is kept.
     has_answered: Cell<bool>,
@@ -35,8 +36,9 @@ pub(super) struct Connections {
 impl Connections {
     pub(super) fn new(tls: ClientConfig, timeout: Duration) -> reqwest::Result<Self> {
         Ok(Self {
-            client: RefCell::new(new_client(&tls)?),
+            client: RefCell::new(new_client(&tls, timeout)?),
             tls,
+            timeout,
             has_answered: Cell::new(false),
             permits: Semaphore::new(REQUESTS_MAX),
             patience: Patience::new(timeout),
@@ -71,7 +73,7 @@ impl Connections {
             Ok(Err(error)) if error.is_connect() => return Err(failure(error)),
             Ok(Err(_)) | Err(_) => {}
         }
-        let client = new_client(&self.tls).map_err(failure)?;
+        let client = new_client(&self.tls, self.timeout).map_err(failure)?;
         let second = tokio::select! {
             biased;
             Ok(answer) = &mut first => return answer,
@@ -98,7 +100,7 @@ impl Connections {
     }
 }
 
-fn new_client(tls: &ClientConfig) -> reqwest::Result<Client> {
+fn new_client(tls: &ClientConfig, timeout: Duration) -> reqwest::Result<Client> {
     let redirects = redirect::Policy::custom(|attempt| {
         let visited = attempt.previous();
         let is_same_origin = visited
@@ -115,6 +117,8 @@ fn new_client(tls: &ClientConfig) -> reqwest::Result<Client> {
         .user_agent(concat!("corqtt/", env!("CARGO_PKG_VERSION")))
         .redirect(redirects)
         .referer(false)
+        // is divided among the host's addresses
+        .connect_timeout(timeout)
         // passwords go to the named service, not to a proxy that the environment happens to name
         .no_proxy()
         .build()

@@ -2,13 +2,16 @@
 //! Reads the keys that verify tokens: a secret, a public key in PEM, or a JSON Web Key Set.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use corqtt_settings::side_file::{self, Block, Comments};
-use jsonwebtoken::{Algorithm, DecodingKey};
+use corqtt_settings::side_file::{self, Comments, Field};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use serde_json::Value;
+
+use crate::fingerprint::Fingerprint;
 
 /// RFC 7518, section 3.2, for HS256.
 const SECRET_BYTES_MIN: usize = 32;
@@ -18,38 +21,76 @@ pub(super) struct Key {
     pub(super) key: DecodingKey,
     /// A token cannot choose another one, such as HS256 with a public key as its secret.
     pub(super) algorithms: Vec<Algorithm>,
+    /// Stands for the key itself, since an issuer may give a new key the id of an old one.
+    pub(super) fingerprint: Fingerprint,
 }
 
 impl Key {
     fn new(key: DecodingKey) -> Self {
+        let fingerprint = match key.kind() {
+            DecodingKeyKind::SecretOrDer(bytes) => Fingerprint::of(&[bytes]),
+            DecodingKeyKind::RsaModulusExponent { n, e } => Fingerprint::of(&[n, e]),
+        };
         Self {
             id: None,
             algorithms: key.family().algorithms().to_vec(),
             key,
+            fingerprint,
         }
+    }
+
+    /// Whether a token with this key id may be of this key.
+    pub(super) fn fits(&self, id: Option<&str>) -> bool {
+        self.id.is_none() || id.is_none() || self.id.as_deref() == id
     }
 }
 
-pub(super) fn read(root: &mut Block<'_>, warnings: &mut Vec<String>) -> Option<Vec<Key>> {
-    let [secret, public, set] =
-        ["secret-file", "public-key", "jwks-file"].map(|key| root.take(key));
-    let (field, path, keys) = match (&secret.path(), &public.path(), &set.path()) {
-        (Some(path), None, None) => (secret, path.clone(), read_secret(path, warnings)),
-        (None, Some(path), None) => (public, path.clone(), read_public_key(path)),
-        (None, None, Some(path)) => (set, path.clone(), read_key_set(path, warnings)),
-        _ => {
-            root.refuse("name exactly one of secret-file, public-key and jwks-file");
-            return None;
-        }
-    };
+/// Keys that are in force together. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct KeySet(pub(super) Arc<[Key]>);
+
+impl KeySet {
+    pub(super) fn has(&self, key: Fingerprint) -> bool {
+        self.0.iter().any(|own| own.fingerprint == key)
+    }
+
+    /// Reads a set that a provider has published. A secret in it would be known to everybody, so it is left out.
+    pub(super) fn published(set: &Value, warnings: &mut Vec<String>) -> anyhow::Result<Self> {
+        let mut keys = signing_keys(set, "the key set", warnings);
+        keys.retain(|key| key.key.family() != AlgorithmFamily::Hmac);
+        anyhow::ensure!(
+            !keys.is_empty(),
+            "it has no public signing key: RSA, P-256, P-384 or Ed25519"
+        );
+        Ok(Self(keys.into()))
+    }
+}
+
+/// Reads the keys of one kind of file.
+pub(super) type Reader = fn(&Path, &mut Vec<String>) -> anyhow::Result<Vec<Key>>;
+
+/// The settings that name a file with keys.
+pub(super) const FILES: [(&str, Reader); 3] = [
+    ("secret-file", read_secret),
+    ("public-key", read_public_key),
+    ("jwks-file", read_key_set),
+];
+
+pub(super) fn read(
+    field: &Field<'_>,
+    reader: Reader,
+    warnings: &mut Vec<String>,
+) -> Option<KeySet> {
+    let path = field.path()?;
     // a key that was pasted in place of its path must not reach the log
     let name = if path.exists() {
         path.display().to_string()
     } else {
         "the file".to_owned()
     };
-    keys.inspect_err(|error| field.refuse(format_args!("cannot use {name}: {error:#}")))
-        .ok()
+    let keys = reader(&path, warnings);
+    let keys = keys.inspect_err(|error| field.refuse(format_args!("cannot use {name}: {error:#}")));
+    Some(KeySet(keys.ok()?.into()))
 }
 
 fn read_secret(path: &Path, warnings: &mut Vec<String>) -> anyhow::Result<Vec<Key>> {
@@ -77,7 +118,7 @@ fn without_newline(text: &[u8]) -> &[u8] {
     line.map_or(text, |line| line.strip_suffix(b"\r").unwrap_or(line))
 }
 
-fn read_public_key(path: &Path) -> anyhow::Result<Vec<Key>> {
+fn read_public_key(path: &Path, _warnings: &mut Vec<String>) -> anyhow::Result<Vec<Key>> {
     let pem = side_file::read_commented(path, Comments::Pem)?;
     anyhow::ensure!(
         !pem.contains("PRIVATE KEY"),
@@ -94,26 +135,31 @@ fn read_public_key(path: &Path) -> anyhow::Result<Vec<Key>> {
     )?)])
 }
 
-/// Issuers publish keys for encryption, and of kinds that the broker lacks, in the same set (RFC 7517, section 5).
 fn read_key_set(path: &Path, warnings: &mut Vec<String>) -> anyhow::Result<Vec<Key>> {
     let set: Value =
         serde_json::from_str(&side_file::read_text(path)?).context("it is not JSON")?;
+    let keys = signing_keys(&set, "jwks-file", warnings);
+    anyhow::ensure!(
+        !keys.is_empty(),
+        "expected {{\"keys\": [...]}} with at least one signing key: RSA, P-256, P-384, Ed25519 or oct"
+    );
+    Ok(keys)
+}
+
+/// Issuers publish keys for encryption, and of kinds that the broker lacks, in the same set (RFC 7517, section 5).
+fn signing_keys(set: &Value, name: &str, warnings: &mut Vec<String>) -> Vec<Key> {
     let mut keys = Vec::new();
     let listed = set["keys"].as_array().into_iter().flatten();
     for (number, jwk) in (1..).zip(listed).filter(|(_, jwk)| is_for_signatures(jwk)) {
         match signing_key(jwk) {
             Some(key) => keys.push(key),
             None => warnings.push(format!(
-                "key {number} of jwks-file (kid {}) is damaged or not supported, so its tokens are refused; supported are RSA, P-256, P-384, Ed25519 and oct",
+                "key {number} of {name} (kid {}) is damaged or not supported, so its tokens are refused; supported are RSA, P-256, P-384, Ed25519 and oct",
                 jwk["kid"]
             )),
         }
     }
-    anyhow::ensure!(
-        !keys.is_empty(),
-        "expected {{\"keys\": [...]}} with at least one signing key: RSA, P-256, P-384, Ed25519 or oct"
-    );
-    Ok(keys)
+    keys
 }
 
 fn is_for_signatures(jwk: &Value) -> bool {

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! MySQL's connection phase: the greeting, TLS, and the exchange of an authentication plugin of mysql_common.
 
+use corqtt_platform::dial;
 use mysql_common::auth::plugins::{AuthProc, ChallengeResponsePlugin, Context};
 use mysql_common::collations::CollationId;
 use mysql_common::constants::{CapabilityFlags, DEFAULT_MAX_ALLOWED_PACKET};
@@ -10,7 +11,6 @@ use mysql_common::packets::{
 };
 use mysql_common::proto::MySerialize;
 use rustix::net::sockopt;
-use tokio::net::TcpStream;
 
 use super::connection::{Connection, OK, unexpected};
 use crate::source::sql::{Dsn, Error, Fault, SslMode, Tls};
@@ -30,7 +30,7 @@ const CAPABILITIES: CapabilityFlags = CapabilityFlags::CLIENT_PROTOCOL_41
     .union(CapabilityFlags::CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA);
 
 pub(super) async fn open(dsn: &Dsn, tls: &Tls) -> Result<Connection, Error> {
-    let socket = TcpStream::connect((dsn.host.as_str(), dsn.port)).await?;
+    let socket = dial::connect((dsn.host.as_str(), dsn.port)).await?;
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&socket, true)?;
     sockopt::set_tcp_keepidle(&socket, Dsn::KEEPALIVE)?;

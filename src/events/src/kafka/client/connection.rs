@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use bytes::{BufMut, Bytes, BytesMut};
+use corqtt_platform::dial;
 use futures_util::FutureExt;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
@@ -16,7 +17,6 @@ use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader, ResponseHeader
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 
@@ -228,7 +228,7 @@ impl Connection {
 }
 
 async fn stream(options: &KafkaOptions, address: &str) -> io::Result<Box<dyn Stream>> {
-    let socket = TcpStream::connect(address).await?;
+    let socket = dial::connect(address).await?;
     socket.set_nodelay(true)?;
     // the kernel would otherwise go on sending a request that was given up, and Kafka would store it twice
     socket.set_zero_linger()?;

@@ -11,15 +11,17 @@ import { facts, finding, findingList, link, literal, muted, prose, status, time 
 /** @typedef {{description: string, up: boolean, counters: Record<string, number>} | null} Service */
 /**
  * @typedef {{node: string, version: string, started_at: string, shards: number, certificates: Record<string, string>,
- *   listeners: {id: string, protocol: string, address: string}[], auth: Service, kafka: Service, settings: any}} System
+ *   certificates_due: string[], listeners: {id: string, protocol: string, address: string}[],
+ *   auth: Service, kafka: Service, settings: any}} System
  */
 
-const WARNING_DAYS = 30;
-
-/** @param {[string, string]} certificate */
-function certificateRow([file, expiry]) {
+/**
+ * @param {[string, string]} certificate
+ * @param {string[]} due
+ */
+function certificateRow([file, expiry], due) {
   const days = Math.floor((toDate(expiry).getTime() - Date.now()) / 86_400_000);
-  const state = days < 0 ? status('bad', 'Expired') : status(days < WARNING_DAYS ? 'warn' : 'good', `${plural(days, 'day')} left`);
+  const state = days < 0 ? status('bad', 'Expired') : status(due.includes(file) ? 'warn' : 'good', `${plural(days, 'day')} left`);
   return { key: file, cells: { file: literal(file), expires: time(expiry), state } };
 }
 
@@ -45,10 +47,11 @@ function flatten(value, keys = []) {
 }
 
 /** @param {System} system */
-function show({ version, started_at, shards, listeners, certificates, auth, kafka, settings }) {
+function show({ version, started_at, shards, listeners, certificates, certificates_due, auth, kafka, settings }) {
   render(find('#facts'), ...facts({ Version: version, Started: time(started_at), Shards: count(shards), Store: settings['storage-way'] }));
   fillTable(find('#listeners'), listeners.map((of) => ({ key: of.address, cells: { ...of, address: literal(of.address) } })), 'None.');
-  fillTable(find('#certificates'), Object.entries(certificates).map(certificateRow), 'No certificate is loaded.');
+  const rows = Object.entries(certificates).map((certificate) => certificateRow(certificate, certificates_due));
+  fillTable(find('#certificates'), rows, 'No certificate is loaded.');
   fillTable(find('#services'), [serviceRow('Auth source', auth), serviceRow('Kafka bridge', kafka)], '');
 }
 

@@ -1,0 +1,243 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps a provider's key set current, on the auth thread.
+//!
+//! * One task makes all requests, at a bounded rate. Logins only ask it for a fetch, and wait.
+//! * Only a good set replaces the one in force.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_platform::blocking::blocking;
+use serde_json::Value;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::{AbortHandle, spawn_local};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use super::key_file;
+use super::keys::KeySet;
+use super::provider::Provider;
+use crate::metrics::StaleKeys;
+use crate::refusal::Refusal;
+use crate::source::{Failure, KeyContext};
+
+/// Each request uses up this much time, and a fetch may begin `BURST` ahead of it. That makes at most 19 requests a minute.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(4);
+const BURST: Duration = Duration::from_secs(8);
+/// After a failure, unless `refresh-interval` is shorter.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a stored set is held back for the first fetch, which may show that one of its keys was withdrawn.
+const FIRST_FETCH_MAX: Duration = Duration::from_secs(2);
+/// The weight of the logins that may wait for a fetch. It leaves most of the room for waiting logins to those with known keys.
+const WAITING_MAX: usize = 4096;
+/// A login weighs 1, and 1 more for each so many bytes of its token.
+const BYTES_PER_WEIGHT: usize = 2048;
+
+pub(super) struct Follower {
+    provider: RefCell<Arc<Provider>>,
+    context: KeyContext,
+    keys: RefCell<KeySet>,
+    /// The set in force as it was published, and whether the disk has it.
+    published: RefCell<(Value, bool)>,
+    /// How many fetches have begun, and how many have ended.
+    begun: Cell<u64>,
+    ended: watch::Sender<u64>,
+    /// Why the latest fetch has failed.
+    failure: RefCell<Option<Failure>>,
+    /// The number of the fetch that somebody waits for.
+    wanted: Cell<u64>,
+    wake: Notify,
+    waiting: Semaphore,
+    created: Instant,
+    task: RefCell<Option<AbortHandle>>,
+}
+
+impl Follower {
+    /// Begins with the stored set, if that is of this provider.
+    pub(super) fn new(provider: Arc<Provider>, context: KeyContext) -> Self {
+        let stored = key_file::read(&context.file, &provider.url).unwrap_or_default();
+        let keys = KeySet::published(&stored, &mut Vec::new()).unwrap_or_default();
+        Self {
+            provider: RefCell::new(provider),
+            context,
+            keys: RefCell::new(keys),
+            published: RefCell::new((stored, true)),
+            begun: Cell::new(0),
+            ended: watch::Sender::new(0),
+            failure: RefCell::default(),
+            wanted: Cell::new(0),
+            wake: Notify::new(),
+            waiting: Semaphore::new(WAITING_MAX),
+            created: Instant::now(),
+            task: RefCell::default(),
+        }
+    }
+
+    /// Starts the task, unless it runs.
+    pub(super) fn start(self: &Rc<Self>) {
+        let spawn = || spawn_local(self.clone().run()).abort_handle();
+        self.task.borrow_mut().get_or_insert_with(spawn);
+    }
+
+    pub(super) fn stop(&self) {
+        if let Some(task) = &*self.task.borrow() {
+            task.abort();
+        }
+        self.context
+            .metrics
+            .set_stale_keys(self.context.index, None);
+    }
+
+    /// Takes over the settings of a reload, and fetches soon. Returns false, and does neither, if they are of another URL.
+    pub(super) fn adopt(&self, provider: &Arc<Provider>) -> bool {
+        let is_same = self.provider.borrow().url == provider.url;
+        if is_same && !Arc::ptr_eq(&self.provider.replace(provider.clone()), provider) {
+            self.want_fetch();
+        }
+        is_same
+    }
+
+    pub(super) fn keys(&self) -> KeySet {
+        self.keys.borrow().clone()
+    }
+
+    /// The keys in force, once the provider has had its chance to correct a stored set.
+    pub(super) async fn confirmed_keys(&self) -> KeySet {
+        if *self.ended.borrow() == 0 {
+            let mut ended = self.ended.subscribe();
+            let _ = timeout_at(self.created + FIRST_FETCH_MAX, ended.changed()).await;
+        }
+        self.keys()
+    }
+
+    /// Waits for the end of the first fetch.
+    pub(super) async fn await_first_fetch(&self) {
+        let (mut ended, limit) = (self.ended.subscribe(), self.provider.borrow().timeout);
+        let _ = timeout(limit, ended.wait_for(|ended| *ended > 0)).await;
+    }
+
+    /// Waits until the set has a key for `id`, or a fetch that begins from now on has not brought one.
+    ///
+    /// # Errors
+    /// That fetch has failed, so nobody knows whether the key exists, or too many logins wait.
+    pub(super) async fn await_key(
+        &self,
+        id: Option<&str>,
+        token_bytes: usize,
+    ) -> Result<KeySet, Refusal> {
+        let weight = u32::try_from(1 + token_bytes / BYTES_PER_WEIGHT).unwrap_or(u32::MAX);
+        let _permit = self.waiting.try_acquire_many(weight).map_err(|_| {
+            Refusal::busy("too many tokens with unknown key ids wait for the identity provider")
+        })?;
+        let has_key = || self.keys.borrow().0.iter().any(|key| key.fits(id));
+        let (number, mut ended) = (self.want_fetch(), self.ended.subscribe());
+        // a fetch may be under way, then the rate may hold the next one up
+        let limit = 2 * (self.provider.borrow().timeout + REQUEST_INTERVAL);
+        let waiting = ended.wait_for(|ended| *ended >= number || has_key());
+        let is_in_time = timeout(limit, waiting).await.is_ok();
+        match &*self.failure.borrow() {
+            _ if has_key() => Ok(self.keys()),
+            None if is_in_time => Ok(self.keys()),
+            None => Err(Refusal::unavailable(
+                "the token's key was not fetched in time",
+            )),
+            Some(failure) => Err(Refusal::unavailable(format!(
+                "the token's key is unknown, and the key set cannot be fetched: {failure}"
+            ))),
+        }
+    }
+
+    /// Returns the number of the next fetch.
+    fn want_fetch(&self) -> u64 {
+        self.wanted.set(self.begun.get() + 1);
+        self.wake.notify_one();
+        self.wanted.get()
+    }
+
+    async fn run(self: Rc<Self>) {
+        let mut used_until = Instant::now();
+        loop {
+            let provider = self.provider.borrow().clone();
+            let (began, mut requests) = (Instant::now(), 0);
+            self.begun.set(self.begun.get() + 1);
+            let fetched = timeout(provider.timeout, provider.fetch(&mut requests)).await;
+            let late = |_| Failure::new(format!("no answer within {:?}", provider.timeout));
+            let fetched = fetched.map_err(late).flatten();
+            let taken = fetched.and_then(|set| self.take(&provider, set));
+            let pause = match taken {
+                Ok(()) => provider.refresh_interval,
+                Err(_) => provider.refresh_interval.min(RETRY_INTERVAL),
+            };
+            self.report(&provider, taken.err());
+            self.ended.send_replace(self.begun.get());
+            self.store(&provider).await;
+
+            used_until = used_until.max(began) + REQUEST_INTERVAL * requests;
+            if used_until > began + BURST {
+                sleep_until(used_until - BURST).await;
+            }
+            while self.wanted.get() <= self.begun.get() && began.elapsed() < pause {
+                let _ = timeout_at(began + pause, self.wake.notified()).await;
+            }
+        }
+    }
+
+    /// Puts a fetched set in force.
+    fn take(&self, provider: &Provider, set: Value) -> Result<(), Failure> {
+        if set == self.published.borrow().0 && !self.keys.borrow().0.is_empty() {
+            return Ok(());
+        }
+        let mut warnings = Vec::new();
+        let keys = KeySet::published(&set, &mut warnings);
+        let keys =
+            keys.map_err(|error| Failure::new(format!("the key set is unusable: {error}")))?;
+        let url = provider.url.as_str();
+        if let Some(first) = warnings.first() {
+            log::warn!(url = url, count = warnings.len(); "{first:.400}");
+        }
+        let before = self.keys.replace(keys.clone());
+        self.published.replace((set, false));
+        let is_withdrawn = before.0.iter().map(|key| !keys.has(key.fingerprint));
+        let withdrawn = is_withdrawn.filter(|is_so| *is_so).count();
+        log::info!(url = url, keys = keys.0.len(), withdrawn = withdrawn; "fetched a new key set");
+        if withdrawn > 0 {
+            self.context.withdrawn.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Logs when the provider begins and ends to fail, and tells `status`.
+    fn report(&self, provider: &Provider, failure: Option<Failure>) {
+        let url = provider.url.as_str();
+        match (self.failure.replace(failure.clone()), &failure) {
+            (None, Some(error)) => {
+                log::error!(url = url, error:% = error; "cannot fetch the key set: only tokens of the last good set are admitted until the identity provider answers");
+            }
+            (Some(_), None) => log::info!(url = url; "the key set can be fetched again"),
+            _ => {}
+        }
+        let stale = failure.map(|failure| StaleKeys {
+            url: url.to_owned(),
+            cause: failure.to_string(),
+            is_empty: self.keys.borrow().0.is_empty(),
+        });
+        self.context
+            .metrics
+            .set_stale_keys(self.context.index, stale);
+    }
+
+    async fn store(&self, provider: &Provider) {
+        let set = match &*self.published.borrow() {
+            (set, false) => set.clone(),
+            (_, true) => return,
+        };
+        let (file, url) = (self.context.file.clone(), provider.url.clone());
+        match blocking(move || key_file::write(&file, &url, &set)).await {
+            Ok(()) => self.published.borrow_mut().1 = true,
+            Err(error) => {
+                log::warn!(file:% = self.context.file.display(), error:% = error; "cannot store the key set, so a restart during the identity provider's outage would refuse all tokens");
+            }
+        }
+    }
+}

@@ -1,0 +1,210 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keys that are fetched from an identity provider, and keys that are withdrawn."""
+
+import base64
+import contextlib
+import json
+import ssl
+import time
+
+import pytest
+import yaml
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish
+from auth.provider import DISCOVERY, KEYS, Provider, public
+from auth.service import Reply
+from auth.sources import Settings
+from auth.test_jwt import SECRET, token
+from harness import V5, certificates
+from harness.broker import ROOT
+from harness.ctl import Ctl
+from harness.login import dashboard_command
+from harness.wire import CONNACK, Wire, connect
+
+STALE = "corqtt_auth_stale_key_sets"
+
+
+@pytest.fixture
+def provider():
+    with contextlib.closing(Provider()) as running:
+        yield running
+
+
+@pytest.fixture
+def watched(open_site, tmp_path):
+    """As `open_site`, with a store that outlasts the broker. `site.status()` is the result of `corqtt ctl status`."""
+    (tmp_path / "token").write_text(dashboard_command("token", tmp_path / "tokens", "test", "--role=admin"))
+
+    def start(source, more=None):
+        dashboard = {"tokens-file": str(tmp_path / "tokens")}
+        site = open_site(source, more, dashboard=dashboard, arguments=[f"--storage-path={tmp_path}/store"])
+        ctl = Ctl(tmp_path, "--url=http://{}:{}".format(*site.broker.http), f"--token-file={tmp_path}/token")
+        site.status = lambda: ctl.run("status", status=None)
+        return site
+
+    return start
+
+
+@pytest.mark.parametrize("discovery", [True, False], ids=["discovery", "jwks-url"])
+def test_a_new_key_works_at_its_first_login(open_site, provider, discovery):
+    site = open_site(provider.source(discovery=discovery))
+    logins = [provider.user(), provider.user(aud="web"), provider.user("unknown", iss="https://other.example")]
+    assert [site.login(user) for user in logins] == [ACCEPTED, BAD_LOGIN, BAD_LOGIN]
+    assert [request.path for request in provider.requests] == [DISCOVERY] * discovery + [KEYS]
+    provider.published.append("second")
+    assert site.login(provider.user("second")) == ACCEPTED
+
+
+def test_no_key_or_url_is_taken_from_a_token_and_no_secret_from_a_set(open_site, provider):
+    with contextlib.closing(Provider()) as other:
+        secret = {"kty": "oct", "kid": "shared", "k": base64.urlsafe_b64encode(SECRET.encode()).decode()}
+        provider.replies[KEYS] = Reply(200, json.dumps({"keys": [secret, public(provider.key("first"), "first")]}))
+        site = open_site(provider.source(discovery=False))
+        other.published = ["own"]
+        headers = {"jku": other.url(KEYS), "x5u": other.url(KEYS), "jwk": public(other.key("own"), "own")}
+        assert site.login(other.user("own", headers, iss=provider.issuer)) == BAD_LOGIN
+        assert site.login(("ann", token(headers={"kid": "shared"}, iss=provider.issuer, aud="mqtt"))) == BAD_LOGIN
+        assert site.login(provider.user()) == ACCEPTED
+        assert other.requests == []
+
+
+@pytest.mark.parametrize("acl_mode", [1, 0])
+def test_a_key_that_the_provider_withdraws_ends_only_its_clients(open_site, provider, acl_mode):
+    provider.published.append("second")
+    site = open_site(provider.source(discovery=False), {"refresh-interval": "1s", "acl-mode": acl_mode})
+    leaked, other = (site.connect(provider.user(key_id)) for key_id in ("first", "second"))
+    assert may_publish(leaked, "a")
+    provider.published.remove("first")
+    assert leaked.await_closed() == NOT_AUTHORIZED
+    site.broker.await_line("the key that signed its token was withdrawn")
+    assert may_publish(other, "a")
+
+
+def test_a_key_that_is_taken_out_of_a_file_ends_only_its_clients(open_site, provider, tmp_path):
+    def write(**keys):
+        (tmp_path / "keys").write_text(json.dumps({"keys": [public(provider.key(key), key_id) for key_id, key in keys.items()]}))
+
+    write(first="first", second="second")
+    site = open_site(Settings("jwt", {"jwks-file": str(tmp_path / "keys")}))
+    leaked, other = (site.connect(provider.user(key_id)) for key_id in ("first", "second"))
+    # its replacement has the same id
+    write(first="third", second="second")
+    site.reload()
+    assert leaked.await_closed() == NOT_AUTHORIZED
+    assert may_publish(other, "a")
+
+
+def test_clients_stay_when_a_reload_moves_their_key_from_a_file_to_a_url(open_site, provider, tmp_path):
+    (tmp_path / "keys").write_text(json.dumps({"keys": [public(provider.key(each), each) for each in ("first", "gone")]}))
+    site = open_site(Settings("jwt", {"jwks-file": str(tmp_path / "keys")}))
+    kept, gone = (site.connect(provider.user(key_id)) for key_id in ("first", "gone"))
+    site.file.write_text(yaml.safe_dump(provider.source().settings))
+    site.reload()
+    assert gone.await_closed() == NOT_AUTHORIZED
+    assert may_publish(kept, "a")
+
+
+BAD_ANSWERS = {
+    "empty": Reply(200, '{"keys": []}'),
+    "a page": Reply(200, "<html>"),
+    "an error": Reply(503, '{"keys": []}'),
+    "a redirect": Reply(302, headers={"Location": DISCOVERY}),
+    "too large": Reply(200, " " * 2**20 + "{}"),
+}
+
+
+@pytest.mark.parametrize("answer", BAD_ANSWERS.values(), ids=BAD_ANSWERS)
+def test_a_bad_answer_is_an_outage(open_site, provider, answer):
+    site = open_site(provider.source(discovery=False))
+    client = site.connect(provider.user())
+    provider.replies[KEYS] = answer
+    assert [site.login(provider.user(key_id)) for key_id in ("second", "first")] == [UNAVAILABLE, ACCEPTED]
+    assert may_publish(client, "a")
+    assert site.broker.metric(STALE) == 1
+    provider.replies.clear()
+    site.reload()
+    eventually(lambda: site.broker.metric(STALE) == 0, "the set is current")
+
+
+def test_the_last_good_set_outlasts_a_restart_and_status_says_that_it_is_stale(watched, provider, tmp_path):
+    site = watched(provider.source())
+    assert site.login(provider.user()) == ACCEPTED
+    eventually((tmp_path / "store/token-keys-default.json").exists, "the set is stored")
+    assert "key set" not in site.status().stdout
+    site.broker.stop()
+    with killed(provider):
+        site = watched(provider.source())
+        assert site.login(provider.user()) == ACCEPTED
+        eventually(lambda: "is stale" in site.status().stdout, "status names the stale set")
+        assert site.status().returncode == 1
+        site.broker.stop()
+        # the stored set is of another URL
+        site = watched(provider.source(discovery=False))
+        assert site.login(provider.user()) == UNAVAILABLE
+        assert "no token is admitted" in site.status().stdout
+
+
+def test_a_stored_set_of_format_1_is_read(watched, provider, tmp_path):
+    """The fixture's key is the one with the private value 1."""
+    provider.keys["first"] = ec.derive_private_key(1, ec.SECP256R1())
+    text = (ROOT / "tests/auth/token-keys-format-1.json").read_text()
+    (tmp_path / "store").mkdir()
+    (tmp_path / "store/token-keys-default.json").write_text(text.replace("http://127.0.0.1:8443", provider.issuer))
+    with killed(provider):
+        assert watched(provider.source()).login(provider.user()) == ACCEPTED
+
+
+@pytest.mark.parametrize(
+    ("document", "cause"),
+    [
+        ({"issuer": "https://other.example"}, "set issuer to exactly that"),
+        ({"jwks_uri": "ftp://localhost/keys"}, "has no jwks_uri with https://"),
+    ],
+)
+def test_a_discovery_document_that_cannot_be_trusted_gives_no_keys(open_site, provider, document, cause):
+    provider.replies[DISCOVERY] = Reply(200, json.dumps({"issuer": provider.issuer, "jwks_uri": provider.url(KEYS), **document}))
+    open_site(provider.source()).broker.await_line("cannot fetch the key set", cause)
+    assert KEYS not in [request.path for request in provider.requests]
+
+
+def test_tls_is_verified_and_the_bearer_token_is_read_for_each_request(open_site, tmp_path):
+    authority, tls = certificates.authority(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(authority.file("server.pem"), authority.file("server.key"))
+    with contextlib.closing(Provider(tls)) as provider:
+        distrustful = open_site(provider.source(), {"tls-ca": str(authority.file("another-ca.pem"))})
+        assert distrustful.login(provider.user()) == UNAVAILABLE
+        assert provider.requests == []
+        provider.bearer, file = "one", tmp_path / "bearer"
+        file.write_text("one\n")
+        site = open_site(provider.source(), {"tls-ca": str(authority.ca), "bearer-token-file": str(file)})
+        assert site.login(provider.user()) == ACCEPTED
+        provider.bearer, provider.published = "two", ["first", "second"]
+        file.write_text("two")
+        assert site.login(provider.user("second")) == ACCEPTED
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_failing", [False, True], ids=["up", "failing"])
+def test_ten_thousand_unknown_key_ids_in_a_minute_cause_at_most_twenty_requests(open_site, provider, is_failing):
+    tokens = [provider.user(headers={"kid": f"unknown-{number}"})[1].encode() for number in range(10_000)]
+    times, reply = [], provider.reply
+    provider.reply = lambda request: (times.append(time.monotonic()), reply(request))[1]
+    site = open_site(provider.source(), level="error")
+    assert site.login(provider.user()) == ACCEPTED
+    if is_failing:
+        provider.replies[KEYS] = Reply(503)
+    began, waiting, reasons = time.monotonic(), [], set()
+    for step in range(100):
+        time.sleep(max(0, began + step * 0.6 - time.monotonic()))
+        for number in range(step * 100, step * 100 + 100):
+            waiting.append(Wire(site.broker, V5))
+            waiting[-1].send(connect(V5, f"c{number}", username="ann", password=tokens[number]))
+        assert site.login(provider.user()) == ACCEPTED
+        while len(waiting) > (0 if step == 99 else 1500):
+            with contextlib.closing(waiting.pop(0)) as wire:
+                reasons.add(wire.expect(CONNACK).reason)
+    most = max(sum(start <= at <= start + 60 for at in times) for start in times)
+    print(f"10,000 tokens in {time.monotonic() - began:.0f} s, at most {most} requests in a minute")
+    assert reasons == {UNAVAILABLE if is_failing else BAD_LOGIN}
+    assert most <= 20
