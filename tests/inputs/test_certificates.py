@@ -199,6 +199,7 @@ def test_expiry_is_warned_of_and_has_a_metric(tmp_path, spawn, authority, age_da
     assert broker.metric("corqtt_certificate_expiry_timestamp_seconds", file=path) == expiry
     assert (broker.metric("corqtt_certificate_renewal_timestamp_seconds", file=path) < time.time()) == bool(warning)
     ctl = Ctl(tmp_path)
-    ctl.run("login", "--url=http://{}:{}".format(*broker.http), stdin=initial_password_file(broker).read_text())
+    passwords = f"{initial_password_file(broker).read_text().strip()}\nthe operator's own password\n"
+    ctl.run("login", "--url=http://{}:{}".format(*broker.http), stdin=passwords)
     status = ctl.run("status", status=None)
     assert ("renew it" in status.stdout, status.returncode) == (is_a_problem, int(is_a_problem)), status.stdout

@@ -19,7 +19,7 @@ TRUSTED, OTHER = LOOPBACK, "127.0.0.2"
 TLS, SHOWN, RESUMED = 1, 2, 4
 
 
-def start(folder, auth=None, **keys):
+def start(folder, auth=None, /, **keys):
     """The manual's settings. Both addresses may send a PROXY header."""
     (folder / "users.yml").write_text(yaml.safe_dump(USERS))
     (block,) = Examples("load-balancer.md")["proxy-certificates-from"]
