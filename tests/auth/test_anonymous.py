@@ -19,8 +19,10 @@ def test_anonymous_clients_have_their_own_rules_and_users_still_need_passwords(s
         client = site.connect(user, client_id := unique("c"))
         assert [may_publish(client, topic) for topic in ("public/a", "plant/a")] == allowed
     assert site.login(NOBODY, client_id) == NOT_AUTHORIZED
-    for login in ((ann.name, "wrong"), (ann.name, None), ("unknown", "pw"), ("", "pw")):
+    for login in ((ann.name, "wrong"), (ann.name, None), ("unknown", "pw")):
         assert site.login(login) == BAD_LOGIN
+    # mosquitto takes an empty user name for none
+    assert site.login(("", "pw")) == (ACCEPTED if name == "mosquitto" else BAD_LOGIN)
 
 
 def test_anonymous_clients_beside_tokens(open_site, tmp_path):

@@ -121,8 +121,10 @@ def admitted_by_certificate(pki, port, **options):
 )
 @pytest.mark.parametrize("protocol", ["mqtt", pytest.param("websockets", marks=pytest.mark.full)])
 def test_certificates_and_chains(migration, pki, protocol, lines, admitted):
-    (port,) = free_ports(1)
-    migration.run(f"listener {port} {LOOPBACK}\nprotocol {protocol}\nallow_anonymous true\nkeyfile cert.key\n{lines}")
+    plain, port = free_ports(2)
+    # mosquitto 2.0.11 does not start with only a WebSocket listener
+    listeners = f"listener {plain} {LOOPBACK}\nlistener {port} {LOOPBACK}"
+    migration.run(f"{listeners}\nprotocol {protocol}\nallow_anonymous true\nkeyfile cert.key\n{lines}")
     assert migration.agreed(lambda: admitted_by_certificate(pki, port, is_websocket=protocol != "mqtt")) == admitted
 
 

@@ -190,7 +190,7 @@ def test_ten_thousand_unknown_key_ids_in_a_minute_cause_at_most_twenty_requests(
     tokens = [provider.user(headers={"kid": f"unknown-{number}"})[1].encode() for number in range(10_000)]
     times, reply = [], provider.reply
     provider.reply = lambda request: (times.append(time.monotonic()), reply(request))[1]
-    site = open_site(provider.source(), level="error")
+    site = open_site(provider.source(), level="info")
     assert site.login(provider.user()) == ACCEPTED
     if is_failing:
         provider.replies[KEYS] = Reply(503)

@@ -2,6 +2,7 @@
 """Devices that sleep within their keep-alive, or take long for a handshake."""
 
 import contextlib
+import math
 import os
 import select
 import socket
@@ -105,6 +106,7 @@ class Handshake:
             try:
                 return step()
             except ssl.SSLWantReadError:
+                self.socket.sendall(self._outgoing.read())
                 data = self.socket.recv(1 << 16)
                 assert data, "the broker has closed the connection"
                 self._incoming.write(data)
@@ -175,7 +177,7 @@ class Radio:
     """Relays the datagrams of one QUIC client, unless it is off. `heard` counts those from the broker either way."""
 
     def __init__(self, broker):
-        self.is_on, self.heard, self.off_after = True, 0, None
+        self.is_on, self.heard, self.passed_max = True, 0, math.inf
         self._front, self._back = (socket.socket(type=socket.SOCK_DGRAM) for _ in range(2))
         self._front.bind((LOOPBACK, 0))
         self._back.connect(broker.udp_address)
@@ -193,9 +195,8 @@ class Radio:
                 if self._back in ready:
                     datagram = self._back.recv(1 << 16)
                     self.heard += 1
-                    if self.is_on:
+                    if self.is_on and self.heard <= self.passed_max:
                         self._front.sendto(datagram, client)
-                        self.is_on = self.heard != self.off_after
 
 
 @pytest.mark.full
@@ -223,18 +224,17 @@ def test_quic_is_as_patient_as_the_client_allows(spawn):
 
 @pytest.mark.full
 def test_a_quic_handshake_that_makes_progress_gets_more_time(spawn):
-    """The radio goes off within the broker's first flight, which a long chain spreads over several datagrams."""
+    """The client acknowledges a part of the broker's flight, which a long chain spreads over several datagrams."""
     authority, block = certificates.authority(), listener("quic")
     chain = authority.file(unique("chain"))
     chain.write_text(authority.file("server.pem").read_text() + authority.ca.read_text() * 10)
     block["tls"]["server-cert"] = str(chain)
     broker = spawn(conf="mqtt: {limits: {connect-timeout: 5s}}", listeners=[("tcp", listener("tcp")), ("quic", block)])
     radio = Radio(broker)
-    # the broker sends a fourth datagram only after the client's first answer
-    radio.off_after = 4
+    radio.passed_max = 3
     connection = Connection(radio.address).start()
     time.sleep(6)
     assert connection.handshake is None
-    radio.is_on = True
+    radio.passed_max = math.inf
     with contextlib.closing(connection.established()):
         connected(None, 60, connection.stream()).expect_alive()
