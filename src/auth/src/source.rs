@@ -253,14 +253,11 @@ pub(super) fn no_rules() -> Arc<Rules> {
     NONE.clone()
 }
 
-/// The tenant in a member of a JSON object. Whatever is neither `null`, a text, an integer nor a list of one of those two
-/// gives an empty name, which is refused.
+/// The tenant in a member of a JSON object. Whatever is neither `null`, a text nor an integer gives an empty name, which is
+/// refused.
 fn tenant_in(member: &serde_json::Value) -> Option<String> {
-    if member.is_null() {
-        return None;
-    }
-    let only = member.as_array().filter(|list| list.len() == 1);
-    match only.map_or(member, |list| &list[0]) {
+    match member {
+        serde_json::Value::Null => None,
         serde_json::Value::String(name) => Some(name.clone()),
         serde_json::Value::Number(number) if !number.is_f64() => Some(number.to_string()),
         _ => Some(String::new()),

@@ -219,6 +219,14 @@ fn lifetime(claims: &Claims, now: Duration) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(left_secs))
 }
 
+/// Providers put a user's organizations into a list, even if there is only one.
+fn claimed_tenant(claim: &Value) -> Option<String> {
+    match claim.as_array().map(Vec::as_slice) {
+        Some([only]) if !only.is_null() => tenant_in(only),
+        _ => tenant_in(claim),
+    }
+}
+
 fn missing(claim: &str) -> String {
     format!("the token has no valid claim {claim}")
 }
@@ -262,7 +270,7 @@ impl Terms {
             return Ok(None);
         };
         let tenant = claims.read::<Value>(claim);
-        match tenant.map(|value| value.as_ref().and_then(tenant_in)) {
+        match tenant.map(|value| value.as_ref().and_then(claimed_tenant)) {
             Ok(tenant) if tenant.as_deref().is_none_or(namespace::is_name) => Ok(tenant),
             _ => Err(unreadable(claim, "a tenant's name, or a list of one")),
         }
