@@ -85,13 +85,6 @@ install_keycloak() {
   fi
 }
 
-# Argument: the folder that gets it, and etcd.
-install_kube_apiserver() {
-  if [ ! -x "$1/bin/kube-apiserver" ]; then
-    micromamba create --yes --quiet --prefix "$1" --channel conda-forge kubernetes-server=1.34 etcd
-  fi
-}
-
 # Argument: the folder of the applications' suite, as for the next two steps.
 install_java_clients() {
   local source=tests/applications/clients

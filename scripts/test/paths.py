@@ -15,7 +15,6 @@ MQTTJS = TARGET / "test-mqttjs"
 APPLICATIONS = TARGET / "test-applications"
 MYSQL = TARGET / "test-mysql"
 KEYCLOAK = TARGET / "test-keycloak"
-KUBE_APISERVER = TARGET / "test-kube-apiserver"
 DEPLOY_TOOLS = TARGET / "test-deploy"
 # The root file system of the stage hosts, and its Kubernetes.
 HOSTS = TARGET / "test-hosts"

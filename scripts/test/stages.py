@@ -16,7 +16,7 @@ import machine
 import tools
 from job import Job, Load, Package
 from passes import FULL_PASSES
-from paths import ARM64_BINARY, DEPLOY_TOOLS, HOSTS, KUBE_APISERVER, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
+from paths import ARM64_BINARY, DEPLOY_TOOLS, HOSTS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, replay, simulate
 from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
 
@@ -186,9 +186,9 @@ def auth(full: bool) -> Iterator[Job]:
     if full:
         job = pytest("auth", Variant(1, "glommio"), needs=[*needs, tools.MYSQL_8], arguments=["-m", "mysql8"], workers=2)
         yield dataclasses.replace(job, env={**job.env, "CORQTT_TEST_MYSQLD": MYSQL / "bin/mysqld"})
-        needs, selection = [tools.KEYCLOAK, tools.KUBE_APISERVER], ["-m", "keycloak or kubernetes"]
+        needs, selection = [tools.KEYCLOAK, tools.KUBERNETES], ["-m", "keycloak or kubernetes"]
         job = pytest("auth", Variant(2, "epoll"), needs=needs, load=Load.EXCLUSIVE, arguments=selection, workers=0)
-        env = {**job.env, "CORQTT_TEST_KUBE_APISERVER": KUBE_APISERVER / "bin/kube-apiserver"}
+        env = {**job.env, "CORQTT_TEST_KUBE_APISERVER": HOSTS / "k8s/bin/kube-apiserver"}
         yield dataclasses.replace(job, name="auth-identity-providers", env=env)
 
 

@@ -123,9 +123,6 @@ NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
 NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
 MYSQL_8 = Job("mysql", [INSTALL, "mysql", MYSQL], Load.SETUP, optional="MySQL 8 comes from conda-forge and needs micromamba")
 KEYCLOAK = Job("keycloak", [INSTALL, "keycloak", paths.KEYCLOAK], Load.SETUP, [JDK, MAVEN])
-KUBE_APISERVER = Job(
-    "kube-apiserver", [INSTALL, "kube_apiserver", paths.KUBE_APISERVER], Load.SETUP, optional="kube-apiserver needs micromamba"
-)
 HELM_AND_COMPOSE = Job(
     "helm-and-compose",
     [INSTALL, "helm_and_compose", DEPLOY_TOOLS],
