@@ -79,7 +79,7 @@ MUTANTS = {
     ),
     "MQTT5-3.1.2-25": (
         SESSION + "deliver/inflight.rs",
-        "        } else {\n            self.inflight_bytes -= message.size();\n            self.outbound.remove(id);\n            self.remove_from_window(extra.group.as_ref());\n            self.note_dequeued(seq);\n        }\n        Some(false)",
+        "        } else {\n            self.withdraw_flight(id);\n            self.note_dequeued(seq);\n        }\n        Some(false)",
         "        }\n        Some(false)",
         f"{SESSION}tests/resume.rs::a_message_too_large_for_the_new_connection_is_as_if_completed",
     ),
