@@ -69,7 +69,8 @@ def test_every_alert_that_the_manual_recommends_is_shipped():
 @pytest.mark.parametrize(
     ("alert", "metric", "bad", "good"),
     [
-        ("CorqttCertificateExpires", "certificate_expiry_timestamp_seconds", [f"{29 * 86400}x20"], [f"{31 * 86400}x20"]),
+        ("CorqttCertificateExpires", "certificate_renewal_timestamp_seconds", ["0x20"], ["86400x20"]),
+        ("CorqttTokenKeysStale", "auth_stale_key_sets", ["1x20"], ["0x20"]),
         ("CorqttStoreUnreachable", "store_unreachable", ["1x20"], ["0x20"]),
         ("CorqttStoreBacklogGrows", "store_backlog_operations", ["0+500x20"], ["0x20", "900 5000 " * 11]),
         ("CorqttGroupDeclined", "group_declined_messages", ["0x20", "3x20"], ["0x20", "0x17 3x3"]),
