@@ -92,6 +92,7 @@ def test_the_drain_fits_into_the_grace_period(grace, drain):
         ({"config": {"mqtt": {"limits": {"drain-timeout": "1m5s"}}}}, "terminationGracePeriodSeconds"),
         ({"tls": {"enabled": True}}, "tls.existingSecret"),
         ({"service": {"ws": {"type": "Loadbalancer"}}}, "LoadBalancer"),
+        ({"secret": {"create": True, "data": {"users": {"yml": "users: {}"}}}}, "secret.data.users\\.yml"),
     ],
 )
 def test_values_that_cannot_work_are_named(values, named):
@@ -125,6 +126,17 @@ def services(values):
 def test_a_port_is_published_only_by_its_own_type(types, config, wanted):
     values = {"service": {key: {"type": kind} for key, kind in types.items()}, "config": {"mqtt": config}}
     assert services(values | {"tls": {"enabled": True, "existingSecret": "tls"}}) == wanted
+
+
+@pytest.mark.parametrize("kind, count", [("ClusterIP", 0), ("NodePort", 1), ("LoadBalancer", 2)])
+def test_a_service_has_the_fields_that_its_type_allows(kind, count):
+    fields = {"externalTrafficPolicy": "Local", "loadBalancerSourceRanges": ["192.0.2.0/24"]}
+    spec = Release({"service": {"mqtt": {"type": kind, **fields}}}).find("Service")["spec"]
+    assert [(key, spec[key]) for key in fields if key in spec] == list(fields.items())[:count]
+
+
+def test_a_tag_of_digits_keeps_its_form():
+    assert Release({"image": {"tag": 20270104}}).container["image"] == "corqtt:20270104"
 
 
 def test_annotations_and_references_follow_the_ports():

@@ -128,6 +128,9 @@ def test_install_change_a_setting_mistype_one_and_evict_a_pod(operator):
             "--set env.CORQTT_SHARDS=many": "CORQTT_SHARDS",
             "--set tls.enabled=true,tls.existingSecret=absent": "tls.existingSecret",
             "--set mode=single": "changes mode",
+            "--set fullnameOverride=broker": "changes the name mq-corqtt to broker",
+            "--set persistence.storageClass=fast": "persistence.storageClass",
+            "--set persistence.annotations.team=iot": "persistence.annotations",
             "--set config.storage-way=redb,config.storage-path=/data/other": "changes config.storage-path",
             "--set config.storage-way=memory": "changes config.storage-way",
         }.items():
@@ -269,6 +272,8 @@ def test_grow_from_a_single_broker_to_a_cluster(operator):
         log_in(operator, "deployment/mq-corqtt")
         assert "restore=true" in operator.refused_upgrade("--set mode=cluster")
         assert "changes persistence.enabled" in operator.refused_upgrade("--set persistence.enabled=false")
+        assert "changes the name" in operator.refused_upgrade("--set nameOverride=broker")
+        assert "--reuse-values" in operator.refusal(f"helm upgrade mq {CHART} --set config.log.level=warn")
         assert ledger.check("the refusals") == 0
         operator.terminal.run(*MANUAL["Grow from a single broker to a cluster"])
         await_members(operator, 3)

@@ -85,6 +85,7 @@ readinessProbe:
 
 # The MQTT Service has the ports whose type is that of service.mqtt. Other ports of the type ClusterIP are in the Service NAME-internal,
 # and each remaining port has a Service of its own, such as NAME-ws. A Service gets the annotations of its ports.
+# A port may also have externalTrafficPolicy and loadBalancerSourceRanges. They apply to all ports of its Service.
 service:
   mqtt: {type: ClusterIP, port: 1883, nodePort: "", annotations: {}}
   ws: {type: ClusterIP, port: 1882, nodePort: "", annotations: {}}

@@ -63,7 +63,8 @@ spec:
   {{- end }}
   containers:
     - name: corqtt
-      image: {{ printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+      {{- $tag := .Values.image.tag | default .Chart.AppVersion }}
+      image: {{ printf "%s:%s" .Values.image.repository (kindIs "string" $tag | ternary $tag (toJson $tag)) | quote }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       args:
         {{- if $isCluster }}

@@ -18,7 +18,7 @@ suffix: {{ eq $type $mqtt | ternary "" (eq $type "ClusterIP" | ternary "-interna
 {{ include "corqtt.fullname" (first .) }}{{ (include "corqtt.serviceOf" . | fromYaml).suffix }}
 {{- end }}
 
-{{/* The Services for clients by their name suffix: type, annotations and ports. A Service without a port is left out. */}}
+{{/* The Services for clients by their name suffix: type, annotations, ports and further `fields`. A Service without a port is left out. */}}
 {{- define "corqtt.services" -}}
 {{- $services := dict }}
 {{- range (include "corqtt.ports" . | fromYaml).ports }}
@@ -27,12 +27,16 @@ suffix: {{ eq $type $mqtt | ternary "" (eq $type "ClusterIP" | ternary "-interna
   {{- $port := dict "name" .name "port" (int $values.port) "targetPort" .name "protocol" .protocol }}
   {{- if and $values.nodePort (ne $of.type "ClusterIP") }}{{ $_ := set $port "nodePort" (int $values.nodePort) }}{{ end }}
   {{- $ports := append (dig $of.suffix "ports" list $services) $port }}
-  {{- $_ := set $services $of.suffix (dict "type" $of.type "ports" $ports "annotations" dict) }}
+  {{- $_ := set $services $of.suffix (dict "type" $of.type "ports" $ports "annotations" dict "fields" dict) }}
 {{- end }}
 {{- /* Also of ports that are off: service.mqtt.annotations apply while the Service has only the TLS port. */}}
 {{- range $key := list "mqtt" "ws" "dashboard" "tls" "quic" }}
   {{- with get $services (include "corqtt.serviceOf" (list $ $key) | fromYaml).suffix }}
-    {{- $_ := merge .annotations ((get $.Values.service $key | default dict).annotations | default dict) }}
+    {{- $values := get $.Values.service $key | default dict }}
+    {{- $_ := merge .annotations ($values.annotations | default dict) }}
+    {{- /* Kubernetes refuses these fields in Services of other types. */}}
+    {{- if ne .type "ClusterIP" }}{{ $_ := merge .fields (pick $values "externalTrafficPolicy") }}{{ end }}
+    {{- if eq .type "LoadBalancer" }}{{ $_ := merge .fields (pick $values "loadBalancerSourceRanges") }}{{ end }}
   {{- end }}
 {{- end }}
 {{- toYaml $services }}

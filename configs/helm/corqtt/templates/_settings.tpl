@@ -124,7 +124,13 @@ config.yml: | {{- $settings | nindent 2 }}
 {{/* The files of the chart's Secret. */}}
 {{- define "corqtt.secretFiles" -}}
 {{- $files := dict }}
-{{- range $file, $text := .Values.secret.data }}{{ $_ := set $files $file (toString $text | b64enc) }}{{ end }}
+{{- range $file, $text := .Values.secret.data }}
+  {{- /* Helm's flags take a dot for a level of nesting. */}}
+  {{- if kindIs "map" $text }}
+    {{- fail (printf "secret.data.%s is a map, not a file's text. In a flag, escape the dot of a file name, as in --set-file 'secret.data.users\\.yml=users.yml'. To drop a map that the release has already, add --set secret.data.%s=" $file $file) }}
+  {{- end }}
+  {{- $_ := set $files $file (toString $text | b64enc) }}
+{{- end }}
 {{- toYaml $files }}
 {{- end }}
 

@@ -5,11 +5,25 @@
 {{- $isCluster := eq .Values.mode "cluster" }}
 {{- $deployment := lookup "apps/v1" "Deployment" $namespace $name }}
 {{- $set := lookup "apps/v1" "StatefulSet" $namespace $name }}
+{{- /* After a change of nameOverride or fullnameOverride, the running broker has another name. */}}
+{{- if and .Release.IsUpgrade (not $deployment) (not $set) }}
+  {{- range $kind := list "Deployment" "StatefulSet" }}
+    {{- range (lookup "apps/v1" $kind $namespace "").items }}
+      {{- $isOfChart := regexMatch (printf "^%s-[0-9]" (regexQuoteMeta $.Chart.Name)) (dig "labels" "helm.sh/chart" "" .metadata) }}
+      {{- if and $isOfChart (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) }}
+        {{- if eq $kind "Deployment" }}{{ $deployment = . }}{{ else }}{{ $set = . }}{{ end }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- $live := $deployment | default $set }}
+{{- $liveName := dig "metadata" "name" $name $live }}
 {{- $kubectl := printf "kubectl --namespace %s" $namespace }}
-{{- $delete := printf "%s delete %s %s" $kubectl (empty $deployment | ternary "statefulset" "deployment") $name }}
+{{- $delete := printf "%s delete %s %s" $kubectl (empty $deployment | ternary "statefulset" "deployment") $liveName }}
 {{- $hasClaim := not (empty $set) }}
-{{- range dig "spec" "template" "spec" "volumes" list $deployment }}
+{{- $hasFiles := false }}
+{{- range dig "spec" "template" "spec" "volumes" list $live }}
+  {{- if eq .name "secrets" }}{{ $hasFiles = true }}{{ end }}
   {{- if and (eq .name "data") .persistentVolumeClaim }}{{ $hasClaim = true }}{{ end }}
 {{- end }}
 {{- $restorer := lookup "v1" "Pod" $namespace (printf "%s-restore" $name) }}
@@ -31,13 +45,15 @@
 
 {{- if and $live (not .Values.restore) }}
   {{- $change := "" }}
-  {{- $files := (lookup "v1" "ConfigMap" $namespace $name).data | default dict }}
-  {{- $before := get $files "config.yml" | default (get $files (printf "%s-0.yml" $name)) | fromYaml }}
+  {{- $files := (lookup "v1" "ConfigMap" $namespace $liveName).data | default dict }}
+  {{- $before := get $files "config.yml" | default (get $files (printf "%s-0.yml" $liveName)) | fromYaml }}
   {{- $after := include "corqtt.settings" . | fromYaml }}
   {{- $ways := list (include "corqtt.storageWay" $before) (include "corqtt.storageWay" $after) }}
   {{- $isStored := or (eq (first $ways) "redis") (and $hasClaim (ne (first $ways) "memory")) }}
   {{- if ne $isCluster (empty $deployment) }}
     {{- $change = "mode" }}
+  {{- else if ne $liveName $name }}
+    {{- $change = printf "the name %s to %s" $liveName $name }}
   {{- else if and $hasClaim (not .Values.persistence.enabled) }}
     {{- $change = "persistence.enabled" }}
   {{- else if not $before }}
@@ -48,16 +64,33 @@
   {{- end }}
   {{- if and $change $isStored }}
     {{- fail (printf (join "\n" (list
-      "this upgrade changes %s, so the broker would start without its sessions and retained messages. To move them:"
+      "this upgrade changes %s, so the broker would start without its sessions and retained messages."
+      "If you have not meant that, pass your values again, or --reuse-values. To move the data:"
       "  1. Upgrade with the old values and service.paused=true, and take a backup with `corqtt backup`."
       "  2. Upgrade with the new values and restore=true, and run `%s attach -i %s-restore < BACKUP`."
       "  3. Upgrade with restore=false and service.paused=false."
       "docs/containers.md has the commands. To start empty instead, first run `%s`")) $change $kubectl $name $delete) }}
   {{- end }}
 
+  {{- /* The chart's defaults admit nobody. Variables and further volumes may name other users. */}}
+  {{- $hasUsers := or .Values.secret.create .Values.secret.existingSecret .Values.env .Values.envFrom .Values.extraVolumeMounts }}
+  {{- if and $hasFiles (include "corqtt.hasNoLogin" .) (not .Values.allowAnonymous) (not $hasUsers) }}
+    {{- fail "this upgrade takes the Secret away from the broker, which would then refuse every client: pass your values again, or --reuse-values" }}
+  {{- end }}
+
   {{- /* Kubernetes would refuse the StatefulSet only after Helm has changed the other objects. */}}
-  {{- if and $set $isCluster }}
-    {{- $claim := (first $set.spec.volumeClaimTemplates).spec }}
+  {{- if and $set $isCluster (eq $liveName $name) }}
+    {{- $template := first $set.spec.volumeClaimTemplates }}
+    {{- $claim := $template.spec }}
+    {{- $wanted := include "corqtt.claim" .Values.persistence | fromYaml }}
+    {{- range $field, $key := dict "storageClassName" "storageClass" "accessModes" "accessModes" }}
+      {{- if ne (toJson (pick $claim $field)) (toJson (pick $wanted $field)) }}
+        {{- fail (printf "Kubernetes cannot change persistence.%s of a StatefulSet (%s). Keep that value, or restore a backup to new volumes, as docs/containers.md says" $key (get $claim $field | toJson)) }}
+      {{- end }}
+    {{- end }}
+    {{- if ne (toJson (dig "metadata" "annotations" dict $template)) (toJson (.Values.persistence.annotations | default dict)) }}
+      {{- fail (printf "Kubernetes cannot change persistence.annotations of a StatefulSet. Annotate the claims yourself, run `%s --cascade=orphan`, and upgrade again" $delete) }}
+    {{- end }}
     {{- if ne (include "corqtt.bytes" $claim.resources.requests.storage) (include "corqtt.bytes" .Values.persistence.size) }}
       {{- fail (printf (join "\n" (list
         "Kubernetes cannot change persistence.size of a StatefulSet (%v). Enlarge each pod's claim, delete the StatefulSet without its pods, and upgrade again:"

@@ -6,6 +6,7 @@ kind: Service
 {{ include "corqtt.metadata" (list $ $suffix $service.annotations) }}
 spec:
   type: {{ $service.type }}
+  {{- with $service.fields }}{{ toYaml . | nindent 2 }}{{ end }}
   selector: {{- include "corqtt.selector" $ | nindent 4 }}
     {{- if $.Values.service.paused }}
     {{- /* No pod has this label. */}}
