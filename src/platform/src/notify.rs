@@ -227,7 +227,7 @@ mod tests {
         notifier.alive();
         assert_eq!(hear(&manager), "WATCHDOG=1");
         drop(manager);
-        std::fs::remove_file(&path).expect("the socket's file");
+        fs::remove_file(&path).expect("the socket's file");
         // a send to a closed socket is only logged
         notifier.alive();
     }
