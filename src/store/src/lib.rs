@@ -422,7 +422,7 @@ fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
     // the store holds clients' messages, so only its owner may read it
     files().create_private_dirs(path).with_context(|| {
         format!(
-            "{} cannot be made; name another --storage-path",
+            "{} cannot be made; let the broker's user write there (under systemd, also with ReadWritePaths), or name another --storage-path",
             path.display()
         )
     })?;
