@@ -91,6 +91,7 @@ def test_the_drain_fits_into_the_grace_period(grace, drain):
         ({"config": {"mqtt": {"listeners": [{"address": ":1884", "auth": 0}]}}}, "allowAnonymous"),
         ({"config": {"mqtt": {"limits": {"drain-timeout": "1m5s"}}}}, "terminationGracePeriodSeconds"),
         ({"tls": {"enabled": True}}, "tls.existingSecret"),
+        ({"extraVolumes": [{"name": "data", "emptyDir": {}}]}, "extraVolumes"),
         ({"service": {"ws": {"type": "Loadbalancer"}}}, "LoadBalancer"),
         ({"secret": {"create": True, "data": {"users": {"yml": "users: {}"}}}}, "secret.data.users\\.yml"),
     ],
@@ -135,6 +136,26 @@ def test_a_service_has_the_fields_that_its_type_allows(kind, count):
     assert [(key, spec[key]) for key in fields if key in spec] == list(fields.items())[:count]
 
 
+@pytest.mark.parametrize("tls, ws, wanted", [(":8883", "0.0.0.0:1882", [1882, 8080, 8883]), ("127.0.0.1:8883", ":8084", [8080])])
+def test_listed_listeners_on_the_usual_ports_are_in_the_service(tls, ws, wanted):
+    mqtt = {"tcp": "off", "ws": "off", "listeners": [{"kind": "tls", "address": tls}, {"kind": "wss", "address": ws}]}
+    release = Release({"allowAnonymous": True, "tls": {"enabled": True, "existingSecret": "tls"}, "config": {"mqtt": mqtt}})
+    assert [port["port"] for port in release.find("Service")["spec"]["ports"]] == wanted
+    assert "--tls=:8883" not in release.container["args"]
+
+
+@pytest.mark.parametrize("tcp, port", [(":1883", "1883"), ("off", "8080")])
+def test_helm_test_asks_an_open_port(tcp, port):
+    pod = Release({"allowAnonymous": True, "config": {"mqtt": {"tcp": tcp}}}).find("Pod", "mq-corqtt-test")
+    assert port in " ".join(pod["spec"]["containers"][0]["command"])
+
+
+def test_a_map_of_variables_takes_references_and_leaves_out_null():
+    reference = {"valueFrom": {"secretKeyRef": {"name": "redis", "key": "password"}}}
+    found = Release({"env": {"COUNT": 0, "GONE": None, "PASSWORD": reference}}).container["env"]
+    assert found == [{"name": "COUNT", "value": "0"}, {"name": "PASSWORD", **reference}]
+
+
 def test_a_tag_of_digits_keeps_its_form():
     assert Release({"image": {"tag": 20270104}}).container["image"] == "corqtt:20270104"
 
@@ -169,3 +190,16 @@ def test_the_check_has_the_new_files_and_takes_nothing_from_the_brokers():
 @pytest.mark.parametrize("values", [{"check": {"enabled": False}}, {"image": {"tag": "0.5.0"}}], ids=str)
 def test_the_check_is_left_out(values):
     assert "Job" not in {each["kind"] for each in Release(values).objects}
+
+
+def test_the_notes_name_what_has_no_effect():
+    def notes(values):
+        done = helm("install mq", values, "--dry-run=client")
+        assert done.returncode == 0, done.stderr
+        return done.stdout.partition("\nNOTES:")[2]
+
+    values = {"service": {"type": "NodePort"}, "persistence": {"existingClaim": "old"}, "tls": {"existingSecret": "tls"}}
+    found = notes(values | {"config": {"mqtt": {"listeners": [{"kind": "tcp", "address": ":1884"}]}}})
+    for named in ("service.type:", "persistence.existingClaim:", "tls.existingSecret:", "replicaCount:", "listener :1884"):
+        assert named in found
+    assert "without effect" not in notes(EVERYTHING)

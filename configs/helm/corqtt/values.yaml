@@ -32,7 +32,8 @@ serviceAccount:
   name: ""
 podAnnotations: {}
 podLabels: {}
-# Variables of the broker: a list as in a container, or a map of names to values. CORQTT_* variables override `config`.
+# Variables of the broker: a list as in a container, or a map of names to values or to {valueFrom: ...}.
+# CORQTT_* variables override `config`. The Services follow only `config`, so set the listeners there.
 env: null
 envFrom: []
 # Further volumes, as a pod has them, and where the broker mounts them.

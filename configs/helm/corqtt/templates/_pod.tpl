@@ -25,6 +25,11 @@
 {{- end }}
 {{- if include "corqtt.hasMetricsToken" . }}
   {{- $_ := set $secrets "metrics" (printf "%s-metrics" $name) }}
+{{- end }}
+{{- range .Values.extraVolumes }}
+  {{- if has .name (concat (list "config" "data") (keys $secrets)) }}
+    {{- fail (printf "extraVolumes has a volume named %q, as the chart has: choose another name" .name) }}
+  {{- end }}
 {{- end -}}
 metadata:
   labels: {{- merge (include "corqtt.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
@@ -78,7 +83,7 @@ spec:
         {{- /* The store is found by the node's name, and a Deployment's host name changes. */}}
         - --node-name={{ $name }}
         {{- end }}
-        {{- if has "mqtt-tls" $names }}
+        {{- if and (has "mqtt-tls" $names) (not (dig "mqtt" "listeners" list .Values.config)) }}
         - --tls=:8883
         {{- end }}
       {{- if or $isCluster .Values.env }}
@@ -92,8 +97,12 @@ spec:
         {{- end }}
         {{- if kindIs "map" .Values.env }}
         {{- range $variable, $value := .Values.env }}
+        {{- if kindIs "map" $value }}
+        - {{ merge (dict "name" $variable) $value | toJson }}
+        {{- else if not (kindIs "invalid" $value) }}
         {{- /* toJson writes a large number without an exponent. */}}
         - {name: {{ quote $variable }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | toJson }}}
+        {{- end }}
         {{- end }}
         {{- else if .Values.env }}{{ toYaml .Values.env | nindent 8 }}
         {{- end }}

@@ -86,8 +86,15 @@
 {{- define "corqtt.ports" -}}
 {{- $mqtt := (include "corqtt.settings" . | fromYaml).mqtt }}
 {{- $tls := and (dig "tls" "server-cert" "" $mqtt) (not $mqtt.listeners) | empty | ternary "" ":8883" }}
+{{- $ws := $mqtt.ws }}
+{{- /* A listed listener on another port may be meant for the pod's neighbors only. */}}
+{{- range $mqtt.listeners }}
+  {{- $listener := printf "%v %s" .kind (regexReplaceAll "^(0\\.0\\.0\\.0|\\[::\\])" (toString .address) "") }}
+  {{- if eq $listener "tls :8883" }}{{ $tls = ":8883" }}{{ end }}
+  {{- if has $listener (list "ws :1882" "wss :1882") }}{{ $ws = ":1882" }}{{ end }}
+{{- end }}
 ports:
-{{- range list (list "mqtt" "mqtt" $mqtt.tcp) (list "mqtt-ws" "ws" $mqtt.ws) (list "dashboard" "dashboard" $mqtt.http) (list "mqtt-tls" "tls" $tls) (list "mqtt-quic" "quic" $mqtt.quic) }}
+{{- range list (list "mqtt" "mqtt" $mqtt.tcp) (list "mqtt-ws" "ws" $ws) (list "dashboard" "dashboard" $mqtt.http) (list "mqtt-tls" "tls" $tls) (list "mqtt-quic" "quic" $mqtt.quic) }}
   {{- $port := last . | toString | regexFind ":[0-9]+$" | trimPrefix ":" }}
   {{- if $port }}
   - {name: {{ first . }}, service: {{ index . 1 }}, port: {{ $port }}, protocol: {{ eq (first .) "mqtt-quic" | ternary "UDP" "TCP" }}}

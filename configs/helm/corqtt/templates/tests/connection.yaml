@@ -1,6 +1,8 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */}}
 {{- if .Values.tests.enabled }}
 {{- $name := include "corqtt.fullname" . }}
+{{- $hasPlainPort := false }}
+{{- range (include "corqtt.ports" . | fromYaml).ports }}{{ if eq .name "mqtt" }}{{ $hasPlainPort = true }}{{ end }}{{ end }}
 apiVersion: v1
 kind: Pod
 metadata:
@@ -17,7 +19,7 @@ spec:
     - name: test
       image: {{ printf "%s:%v" .Values.tests.image.repository .Values.tests.image.tag | quote }}
       securityContext: {{ toJson .Values.securityContext }}
-      {{- if and .Values.allowAnonymous (include "corqtt.hasNoLogin" .) }}
+      {{- if and $hasPlainPort .Values.allowAnonymous (include "corqtt.hasNoLogin" .) }}
       command: [mosquitto_pub, -h, {{ $name }}, -p, "{{ int .Values.service.mqtt.port }}", -q, "1", -t, helm/test, -m, hello]
       {{- else }}
       command: [wget, -O, "-", --no-check-certificate, "{{ include "corqtt.httpScheme" . }}://{{ include "corqtt.serviceName" (list . "dashboard") }}:{{ int .Values.service.dashboard.port }}/readyz"]
