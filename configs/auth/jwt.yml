@@ -9,8 +9,13 @@ secret-file: /etc/corqtt/jwt.secret
 
 #issuer: https://login.example.com
 audience: mqtt  # without it, the issuer's tokens for other services log in too
+audience-claim: aud
 user-claim: sub
 acl-claim: acl
+
+# Without require-tenant, a token that lacks the claim logs in outside all tenants.
+#tenant-claim: organization
+#require-tenant: true
 
 # Rules for the roles or groups in a token:
 #roles-claim: realm_access.roles

@@ -89,6 +89,7 @@ def pki(migration):
         "fullchain": ["cert", "chain"],
         "both": ["chain", "root"],
         "with-old": ["root", "old"],
+        "with-device": ["root", "direct"],
         "device-chain": ["device", "chain"],
     }
     for name, parts in joined.items():
@@ -140,6 +141,7 @@ def test_a_chain_is_read_where_certbot_renews_it(migration, pki):
     [
         ("cafile chain.pem", [], "lacks its root certificate"),
         ("cafile with-old.pem", ["direct", "device-chain"], "has expired"),
+        ("cafile with-device.pem", ["direct", "device-chain"], "has CA:FALSE"),
         ("cafile both.pem\ncrlfile expired-crl.pem", [], "revocation list has expired"),
     ],
 )

@@ -44,6 +44,13 @@ def test_only_a_valid_token_of_this_user_logs_in(jwt_site):
     assert "eyJ" not in "".join(site.broker.lines)
 
 
+def test_a_token_that_is_sent_as_the_user_name_is_not_logged(jwt_site):
+    site = jwt_site()
+    reason, line = site.cause((token(), None))
+    assert reason == BAD_LOGIN and "send it as the password" in line
+    assert "eyJ" not in "".join(site.broker.lines)
+
+
 def test_a_source_without_an_audience_warns(jwt_site):
     assert "WARN" in jwt_site().broker.await_line("audience is not set").upper()
     assert "audience is not set" not in "".join(jwt_site({"audience": "mqtt"}).broker.lines)
@@ -106,6 +113,55 @@ def test_roles_select_rules_of_the_file_and_follow_its_changes(jwt_site):
     site.reload()
     eventually(lambda: may_publish(both, "office/a"), "the new rule applies")
     assert [may_publish(both, topic) for topic in ("plant/a", "own")] == [False, True]
+
+
+ROLES = {
+    "sensor": {"plant/%u/#": "write"},
+    "operator": {"plant/#": "readwrite"},
+    "viewer": {"plant/pump/#": "read"},
+    "banned": {"#": "deny"},
+    "discreet": {"+/key": "deny"},
+    "confined": {"#": "deny", "plant/#": "read"},
+    "careful": {"#": "readwrite", "+/pump/a": "read"},
+}
+
+
+def test_roles_add_up_and_a_deny_wins(jwt_site):
+    site = jwt_site({"roles-claim": "roles", "roles": ROLES})
+
+    def connect(roles, **claims):
+        return site.connect(("ann", token(roles=roles.split(), **claims)))
+
+    topics = ["plant/ann/a", "plant/pump/a", "plant/key", "office"]
+    cases = {
+        "sensor viewer": topics[:1],
+        "operator viewer": topics[:3],
+        "operator banned": [],
+        "operator discreet": topics[:2],
+        "sensor confined": topics[:1],
+        "viewer careful": ["plant/ann/a", "plant/key", "office"],
+    }
+    for roles, allowed in cases.items():
+        client = connect(roles)
+        assert [topic for topic in topics if may_publish(client, topic)] == allowed, roles
+    assert not may_publish(connect("banned", acl={"office": BOTH}), "office")
+    both = connect("sensor operator")
+    assert list(both.subscribe("plant/ann/command")) == [0]
+
+
+def test_an_access_token_with_scopes_and_without_aud(jwt_site):
+    site = jwt_site({"audience": "app", "audience-claim": "client_id", "roles-claim": "scope", "roles": ROLES})
+    assert may_publish(site.connect(("ann", token(client_id="app", scope="openid sensor"))), "plant/ann/a")
+    for claims, cause in (({"client_id": "shop"}, "its claim client_id is shop"), ({}, "no valid claim client_id")):
+        reason, line = site.cause(("ann", token(aud="app", **claims)))
+        assert reason == BAD_LOGIN and cause in line
+
+
+@pytest.mark.parametrize(("claims", "cause"), [({"roles": ["Sensor"]}, "Sensor"), ({}, "check roles-claim")])
+def test_the_log_says_why_a_token_has_no_rules(jwt_site, claims, cause):
+    site = jwt_site({"roles-claim": "roles", "roles": ROLES})
+    assert site.login(("ann", token(**claims))) == ACCEPTED
+    site.broker.await_line("a token has no rules", cause)
 
 
 def test_a_deny_that_cannot_be_read_fails_closed(jwt_site):

@@ -78,6 +78,8 @@ def test_an_unnamed_listener_leaves_loopback_only_if_logins_are_checked(check, k
         ("http", "auth-url: https://a\ntls-ca: absent.pem", "absent.pem"),
         ("jwt", "issuer: a", "exactly one of secret-file"),
         ("jwt", "issuer: http://localhost:9", "audience is required"),
+        ("jwt", "issuer: http://localhost:9/.well-known/openid-configuration\naudience: a", "issuer: remove /.well-known"),
+        ("jwt", "secret-file: corqtt.yml\naudience-claim: azp", "audience-claim needs audience"),
         ("jwt", "issuer: http://login.example\naudience: a", "source.yml:1: issuer: expected a URL with https://"),
         ("jwt", "jwks-url: https://a:top-secret@login.example\naudience: a", "source.yml:1: jwks-url: expected a URL"),
         ("jwt", "jwks-url: http://localhost:9\naudience: a\nbearer-token-file: top-secret", "source.yml:3: bearer-token-file"),

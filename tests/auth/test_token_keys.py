@@ -16,8 +16,9 @@ from auth.provider import DISCOVERY, KEYS, Provider, public
 from auth.service import Reply
 from auth.sources import Settings
 from auth.test_jwt import SECRET, token
+from auth.test_tenants import settings_with
 from harness import V5, certificates
-from harness.broker import ROOT
+from harness.broker import ROOT, ExitedAtStart
 from harness.ctl import Ctl
 from harness.login import dashboard_command
 from harness.wire import CONNACK, Wire, connect
@@ -105,6 +106,46 @@ def test_clients_stay_when_a_reload_moves_their_key_from_a_file_to_a_url(open_si
     assert may_publish(kept, "a")
 
 
+def test_a_new_url_that_fails_is_an_outage_and_its_first_set_decides(open_site, provider):
+    provider.published.append("gone")
+    site = open_site(provider.source())
+    kept, gone = (site.connect(provider.user(key_id)) for key_id in ("first", "gone"))
+    provider.replies[KEYS] = Reply(404)
+    site.file.write_text(yaml.safe_dump(provider.source(discovery=False).settings))
+    site.reload()
+    site.broker.await_line("cannot fetch the key set", "connected clients stay")
+    assert site.login(provider.user()) == UNAVAILABLE
+    assert may_publish(kept, "a") and may_publish(gone, "a")
+    provider.published.remove("gone")
+    provider.replies.clear()
+    assert site.login(provider.user()) == ACCEPTED
+    assert gone.await_closed() == NOT_AUTHORIZED
+    assert may_publish(kept, "a")
+
+
+def test_a_source_beside_another_needs_its_issuer(spawn, provider, tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+    fetching, other = provider.source(discovery=False).settings, ("jwt", {"secret-file": str(tmp_path / "secret")})
+    provider.replies[KEYS] = Reply(503)
+    broker = spawn(conf=yaml.safe_dump(settings_with(tmp_path, first=("jwt", fetching), second=other)))
+    with contextlib.closing(Wire(broker, V5)) as wire:
+        wire.send(connect(V5, "c", username="ann", password=token().encode()))
+        assert wire.expect(CONNACK).reason == ACCEPTED
+    del fetching["issuer"]
+    conf = yaml.safe_dump(settings_with(tmp_path, first=("jwt", fetching), second=other))
+    broker.reload()
+    broker.await_line("jwks-url needs issuer")
+    with pytest.raises(ExitedAtStart, match="jwks-url needs issuer"):
+        spawn(conf=conf)
+
+
+@pytest.mark.full
+def test_discovery_and_the_key_set_each_have_the_whole_timeout(open_site, provider):
+    reply = provider.reply
+    provider.reply = lambda request: (time.sleep(2), reply(request))[1]
+    assert open_site(provider.source(), {"timeout": "3500ms"}).login(provider.user()) == ACCEPTED
+
+
 BAD_ANSWERS = {
     "empty": Reply(200, '{"keys": []}'),
     "a page": Reply(200, "<html>"),
@@ -174,6 +215,7 @@ def test_tls_is_verified_and_the_bearer_token_is_read_for_each_request(open_site
     with contextlib.closing(Provider(tls)) as provider:
         distrustful = open_site(provider.source(), {"tls-ca": str(authority.file("another-ca.pem"))})
         assert distrustful.login(provider.user()) == UNAVAILABLE
+        distrustful.broker.await_line("cannot fetch the key set", "set tls-ca")
         assert provider.requests == []
         provider.bearer, file = "one", tmp_path / "bearer"
         file.write_text("one\n")

@@ -81,7 +81,10 @@ def test_idle_clients_stay_behind_the_manuals_proxies(spawn, tmp_path):
         haproxy(tmp_path, brokers["proxy2"], authority=certificates.authority()) as ending_tls,
     ):
         clients = [connected(front, 120) for front in (web, ending_tls)]
-        time.sleep(70)
+        with socket.create_connection((ending_tls.host, ending_tls.port), DEADLINE) as silent:
+            time.sleep(70)
+            # a caller that begins no handshake must not keep its place as long as an idle client
+            assert silent.recv(1) == b""
         for client in clients:
             client.expect_alive()
 

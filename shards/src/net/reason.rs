@@ -100,8 +100,13 @@ impl Why {
     }
 
     pub(crate) fn denied_user(&self) -> Option<&str> {
+        // other brokers take a token as the user name, and it must not reach the log
+        let is_token = |name: &str| name.contains("eyJ") && name.matches('.').count() >= 2;
         match self {
-            Self::Denied(denial) => denial.username.as_deref(),
+            Self::Denied(denial) => match denial.username.as_deref() {
+                Some(name) if is_token(name) => Some("(a token; send it as the password)"),
+                name => name,
+            },
             _ => None,
         }
     }

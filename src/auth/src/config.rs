@@ -53,7 +53,8 @@ impl Config {
         let list = list.map_err(|error| one_line(&error));
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for (name, of_source) in &settings.sources.sources {
-            match SourceFile::read(of_source, settings.conf_dir.as_deref()) {
+            let file = SourceFile::read(of_source, settings.conf_dir.as_deref());
+            match file.and_then(|file| file.checked_issuer(of_source, has_several_token_sources(settings))) {
                 Ok(file) if !file.checks_logins() && settings.sources.sources.len() > 1 => errors.push(format!(
                     "{}: auth-mode is 0 or absent, so this source would admit the clients of all others; set it to 1 or 2",
                     SourceFile::path(of_source).display()
@@ -125,6 +126,14 @@ impl Config {
         };
         format!("{place}, auth-mode {auth}, acl-mode {acl}{anonymous}")
     }
+}
+
+pub(super) fn has_several_token_sources(settings: &ExtendedSettings) -> bool {
+    let sources = settings.sources.sources.iter();
+    sources
+        .filter(|(_, each)| each.source == AuthSource::Jwt)
+        .count()
+        > 1
 }
 
 /// The folder for what authentication keeps across a restart.
@@ -230,6 +239,23 @@ impl SourceFile {
             file.users_text = Some(text);
         }
         Ok(file)
+    }
+
+    /// Refuses a source that would make the tokens of other sources wait for its identity provider.
+    pub(super) fn checked_issuer(
+        self,
+        settings: &AuthSettings,
+        has_others: bool,
+    ) -> Result<Self, String> {
+        if has_others
+            && matches!(self.source.logins(), source::Logins::Token(jwt) if jwt.fetches_for_any_issuer())
+        {
+            return Err(format!(
+                "{}: jwks-url needs issuer, since the tokens of the other JWT sources would wait for this provider; set it to the tokens' claim iss",
+                Self::path(settings).display()
+            ));
+        }
+        Ok(self)
     }
 
     pub(super) fn checks_logins(&self) -> bool {

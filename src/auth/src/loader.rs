@@ -15,7 +15,7 @@ use corqtt_settings::{AuthSettings, CertificateUser, ExtendedSettings};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
-use super::config::SourceFile;
+use super::config::{SourceFile, has_several_token_sources};
 use super::last_users::LastUsers;
 use super::list::List;
 use super::passwd::document::Document;
@@ -41,6 +41,7 @@ pub(super) struct Loader {
     conf_dir: Option<PathBuf>,
     /// The source's file had a non-zero `auth-mode` at start, so listeners may have left loopback.
     checks_logins: bool,
+    has_several_token_sources: bool,
     commands: Sender<Command>,
     in_force: Mutex<InForce>,
     /// [`SourceFile::compared`] of the version in force. As `old_file`, it can be read during a reload.
@@ -93,6 +94,7 @@ impl Loader {
             settings: settings.sources.sources[index].1.clone(),
             conf_dir: settings.conf_dir.clone(),
             checks_logins: source.checks_logins(),
+            has_several_token_sources: has_several_token_sources(settings),
             commands,
             in_force: Mutex::new(InForce {
                 paths: source.paths.clone(),
@@ -317,7 +319,8 @@ impl Loader {
         if self.path().metadata().is_ok_and(|file| file.len() == 0) {
             return Err(format!("{} is empty", self.path().display()));
         }
-        let mut source = SourceFile::read(&self.settings, self.conf_dir.as_deref())?;
+        let source = SourceFile::read(&self.settings, self.conf_dir.as_deref())?;
+        let mut source = source.checked_issuer(&self.settings, self.has_several_token_sources)?;
         if self.checks_logins && !source.checks_logins() {
             return Err(
                 "auth-mode would become 0, which admits everybody; that needs a restart".into(),

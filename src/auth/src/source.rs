@@ -303,6 +303,6 @@ pub(crate) struct KeyContext {
     /// Where a fetched set is stored.
     pub(crate) file: PathBuf,
     pub(crate) metrics: Arc<Metrics>,
-    /// Notified when a fetched set lacks a key of the one before.
+    /// Notified when a fetched set may lack the key of a connected client.
     pub(crate) withdrawn: Rc<Notify>,
 }

@@ -25,15 +25,21 @@ pub fn intermediates(
     sent.map(|issuer| issuer.as_raw().to_vec().into()).collect()
 }
 
-/// Checks that OpenSSL trusts each of these CAs. The broker takes each for a root, whatever its issuer and dates.
+/// Checks that OpenSSL trusts each of these CAs. The broker takes each for a root, whatever its issuer, dates and CA flag.
 ///
 /// # Errors
-/// A CA does not lead to a root among them, or only through a certificate that has expired.
+/// One says that it is no CA, does not lead to a root among them, or only through a certificate that has expired.
 pub fn check_rooted(authorities: &[CertificateDer<'_>]) -> anyhow::Result<()> {
     let parsed = Vec::from_iter(authorities.iter().filter_map(parse));
     let now_secs = i64::try_from(wall_ms() / 1000)?;
     for authority in &parsed {
         let subject = authority.subject();
+        // roots of X.509 version 1 have no constraints
+        let constraints = authority.basic_constraints().ok().flatten();
+        ensure!(
+            constraints.is_none_or(|constraints| constraints.value.ca),
+            "the certificate {subject} has CA:FALSE, and its holder could sign certificates for any user; remove it from the CAs, and have a CA sign it"
+        );
         // a CA may have been renewed with the same key
         let twins = parsed
             .iter()

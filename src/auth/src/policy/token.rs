@@ -27,7 +27,7 @@ impl Policy {
         let verify = move || jwt.verify(&keys, &name, &token, needs_rules);
         let token = self.compute(flow, verify).await??;
         // the shards may have rechecked their clients while the token waited for a thread
-        if !self.key_ring().has(token.credential.key).await {
+        if !self.key_ring().has(token.credential.key) {
             return Err(Refusal::login(WITHDRAWN));
         }
         let permissions = self.signed_permissions(client, token.rules, token.credential.into());
@@ -37,7 +37,7 @@ impl Policy {
     }
 
     /// `held`: the rules that the client has now.
-    pub(super) async fn renew_token(
+    pub(super) fn renew_token(
         &self,
         jwt: &Jwt,
         client: &Client,
@@ -47,7 +47,7 @@ impl Policy {
         let (held, credential) = held
             .zip(credential)
             .ok_or_else(|| Refusal::revoked("its token is not known"))?;
-        if !self.key_ring().has(credential.key).await {
+        if self.key_ring().is_withdrawn(credential.key) {
             return Err(Refusal::revoked(WITHDRAWN));
         }
         let rules = jwt.rules(&credential, held.source().clone());

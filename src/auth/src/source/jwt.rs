@@ -10,6 +10,7 @@ mod key_ring;
 mod keys;
 mod provider;
 mod roles;
+mod rule_sum;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -42,6 +43,9 @@ struct Terms {
     origin: KeyOrigin,
     /// All but the algorithms, which are each key's.
     validation: Validation,
+    /// Empty if any will do.
+    audiences: Vec<String>,
+    audience_claim: String,
     user_claim: String,
     acl_claim: String,
     tenant_claim: Option<String>,
@@ -64,31 +68,34 @@ impl Jwt {
         located: &mut Vec<String>,
     ) -> Option<Self> {
         let mut validation = Validation::new(Algorithm::HS256);
-        // the library rounds `exp` and `nbf`, so `lifetime` judges them
+        // the library rounds `exp` and `nbf`, so `lifetime` judges them; it knows no other audience claim than `aud`
         validation.required_spec_claims.clear();
         validation.validate_exp = false;
         validation.validate_aud = false;
         let (issuer, audiences) = (root.take("issuer"), root.take("audience").texts());
-        if let Some(issuer) = issuer.text() {
+        let issuer_text = issuer.text();
+        if let Some(issuer) = &issuer_text {
             validation.set_issuer(&[issuer]);
             validation.required_spec_claims.insert("iss".to_owned());
         }
-        let origin = KeyOrigin::read(root, &issuer, timeout, warnings);
-        if !audiences.is_empty() {
-            validation.set_audience(&audiences);
-            validation.validate_aud = true;
-            validation.required_spec_claims.insert("aud".to_owned());
-        } else if matches!(origin, Some(KeyOrigin::Provider(_))) {
+        let is_url = issuer_text.is_some_and(|text| text.contains("://"));
+        let origin = KeyOrigin::read(root, &issuer, is_url, timeout, warnings);
+        if audiences.is_empty() && root.has("audience-claim") {
+            root.refuse("audience-claim needs audience, the value that this claim must have");
+        } else if audiences.is_empty() && matches!(origin, Some(KeyOrigin::Provider(_))) {
             root.refuse("audience is required with keys that are fetched, since the provider signs tokens for other services too; set it to the aud claim of the broker's tokens");
-        } else {
+        } else if audiences.is_empty() {
             warnings.push("audience is not set, so a token that was issued for another service is accepted too; set audience to the aud claim of the broker's tokens".to_owned());
         }
+        let matching = read_matching(root);
         Some(Self(Arc::new(Terms {
+            audiences,
+            audience_claim: text_or(root, "audience-claim", "aud"),
             user_claim: text_or(root, "user-claim", "sub"),
             acl_claim: text_or(root, "acl-claim", "acl"),
             tenant_claim: root.take("tenant-claim").text(),
-            roles: Roles::read(root, file, located),
-            matching: read_matching(root),
+            roles: Roles::read(root, file, matching, located),
+            matching,
             origin: origin?,
             validation,
         })))
@@ -96,6 +103,11 @@ impl Jwt {
 
     pub(crate) fn has_tenants(&self) -> bool {
         self.0.tenant_claim.is_some()
+    }
+
+    /// Whether the tokens of other sources would wait for this one's provider.
+    pub(crate) fn fetches_for_any_issuer(&self) -> bool {
+        matches!(self.0.origin, KeyOrigin::Provider(_)) && self.0.validation.iss.is_none()
     }
 
     /// Whether a password has the form of a token, valid or not: three parts, of which the first is a JSON object.
@@ -116,7 +128,8 @@ impl Jwt {
         let terms = &*self.0;
         let (claims, key) = terms
             .claims(keys, token)
-            .map_err(|error| Refusal::login(cause(&error)))?;
+            .map_err(|error| Refusal::login(terms.cause(&error)))?;
+        terms.check_audience(&claims).map_err(Refusal::login)?;
         let is_own = match claims.read::<Value>(&terms.user_claim) {
             Ok(Some(Value::String(user))) => user == name,
             // issuers whose users have numeric ids often leave them unquoted
@@ -124,7 +137,10 @@ impl Jwt {
             _ => return Err(Refusal::login(missing(&terms.user_claim))),
         };
         if name.is_empty() || !is_own {
-            return Err(Refusal::login("the token is for another user"));
+            return Err(Refusal::login(format!(
+                "the token is for another user: its claim {} differs; check user-claim",
+                terms.user_claim
+            )));
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let expires_in = lifetime(&claims, now.unwrap_or_default()).map_err(Refusal::login)?;
@@ -133,6 +149,13 @@ impl Jwt {
             Err(_) if !needs_rules => (no_rules(), Box::default()),
             read => read?,
         };
+        if let Some(of_file) = &terms.roles
+            && needs_rules
+            && roles.is_empty()
+            && own.rules().is_empty()
+        {
+            of_file.report_unknown(name, &claims);
+        }
         let credential = Credential {
             key,
             own: (!roles.is_empty()).then(|| own.clone()),
@@ -166,7 +189,7 @@ impl Jwt {
         };
         match jsonwebtoken::dangerous::insecure_decode_claims::<Claimed>(token) {
             Ok(claimed) if issuers.contains(&claimed.iss) => Ok(()),
-            _ => Err(Refusal::login(cause(&ErrorKind::InvalidIssuer))),
+            _ => Err(Refusal::login(self.0.cause(&ErrorKind::InvalidIssuer))),
         }
     }
 }
@@ -175,6 +198,7 @@ impl KeyOrigin {
     fn read(
         root: &mut Block<'_>,
         issuer: &Field<'_>,
+        is_discovered: bool,
         timeout: Duration,
         warnings: &mut Vec<String>,
     ) -> Option<Self> {
@@ -182,7 +206,6 @@ impl KeyOrigin {
         let files = Vec::from_iter(files.iter().filter(|(field, _)| field.is_present()));
         let of_provider = provider::Fields::take(root);
         let has_url = of_provider.url.is_present();
-        let is_discovered = issuer.text().is_some_and(|text| text.contains("://"));
         match files[..] {
             [(field, reader)] if !has_url => {
                 of_provider.refuse_unused();
@@ -193,7 +216,7 @@ impl KeyOrigin {
                 Some(Self::Provider(Arc::new(provider)))
             }
             _ => {
-                root.refuse("name exactly one of secret-file, public-key, jwks-file and jwks-url, or none of them and the issuer's URL");
+                root.refuse("name exactly one of secret-file, public-key, jwks-file and jwks-url, or none of them and an issuer that begins with https://");
                 None
             }
         }
@@ -265,6 +288,21 @@ impl Terms {
         Err(failure)
     }
 
+    fn check_audience(&self, claims: &Claims) -> Result<(), String> {
+        if self.audiences.is_empty() {
+            return Ok(());
+        }
+        let claim = &self.audience_claim;
+        match claims.names(claim).ok().filter(|names| !names.is_empty()) {
+            Some(names) if names.iter().any(|name| self.audiences.contains(name)) => Ok(()),
+            Some(names) => Err(format!(
+                "the token has another audience: its claim {claim} is {:.200}",
+                names.join(", ")
+            )),
+            None => Err(missing(claim)),
+        }
+    }
+
     fn tenant(&self, claims: &Claims) -> Result<Option<String>, Refusal> {
         let Some(claim) = &self.tenant_claim else {
             return Ok(None);
@@ -287,27 +325,32 @@ impl Terms {
         let roles = match &self.roles {
             Some(roles) => {
                 let refusal = |Unreadable| unreadable(&roles.claim, "a text, or a list of texts");
-                roles.known(claims.names(&roles.claim).map_err(refusal)?)
+                roles.known(roles.claimed(claims).map_err(refusal)?)
             }
             None => Box::default(),
         };
         Ok((rules.unwrap_or_else(no_rules), roles))
     }
-}
 
-/// The library's own texts may quote the token.
-fn cause(error: &ErrorKind) -> String {
-    let text = match error {
-        ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => {
-            return missing(claim);
-        }
-        ErrorKind::InvalidAlgorithm => "no key fits the token's algorithm and key id",
-        ErrorKind::InvalidSignature => "the token's signature is wrong",
-        ErrorKind::InvalidIssuer => "the token has another issuer",
-        ErrorKind::InvalidAudience => "the token has another audience",
-        _ => "the password is not a valid token",
-    };
-    text.to_owned()
+    /// The library's own texts may quote the token.
+    fn cause(&self, error: &ErrorKind) -> String {
+        let text = match error {
+            ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => {
+                return missing(claim);
+            }
+            ErrorKind::InvalidAlgorithm => "no key fits the token's algorithm and key id",
+            ErrorKind::InvalidSignature => "the token's signature is wrong",
+            ErrorKind::InvalidIssuer => {
+                let issuer =
+                    String::from_iter(self.validation.iss.iter().flatten().map(String::as_str));
+                return format!("the token has another issuer: its claim iss is not {issuer}");
+            }
+            _ => {
+                "the password is not a valid token; send a whole signed token, without Bearer, quotes or a newline"
+            }
+        };
+        text.to_owned()
+    }
 }
 
 impl Source for Jwt {

@@ -17,6 +17,10 @@ impl Jwt {
         match *self {}
     }
 
+    pub(crate) const fn fetches_for_any_issuer(&self) -> bool {
+        match *self {}
+    }
+
     pub(crate) const fn is_token(_password: &[u8]) -> bool {
         false
     }
@@ -53,7 +57,11 @@ impl KeyRing {
         match *self {}
     }
 
-    pub(crate) async fn has(&self, _key: Fingerprint) -> bool {
+    pub(crate) const fn has(&self, _key: Fingerprint) -> bool {
+        match *self {}
+    }
+
+    pub(crate) const fn is_withdrawn(&self, _key: Fingerprint) -> bool {
         match *self {}
     }
 }

@@ -104,17 +104,16 @@ impl Follower {
 
     /// The keys in force, once the provider has had its chance to correct a stored set.
     pub(super) async fn confirmed_keys(&self) -> KeySet {
-        if *self.ended.borrow() == 0 {
+        if !self.has_fetched() {
             let mut ended = self.ended.subscribe();
             let _ = timeout_at(self.created + FIRST_FETCH_MAX, ended.changed()).await;
         }
         self.keys()
     }
 
-    /// Waits for the end of the first fetch.
-    pub(super) async fn await_first_fetch(&self) {
-        let (mut ended, limit) = (self.ended.subscribe(), self.provider.borrow().timeout);
-        let _ = timeout(limit, ended.wait_for(|ended| *ended > 0)).await;
+    /// Whether the first fetch has ended, well or not.
+    pub(super) fn has_fetched(&self) -> bool {
+        *self.ended.borrow() > 0
     }
 
     /// Waits until the set has a key for `id`, or a fetch that begins from now on has not brought one.
@@ -161,9 +160,7 @@ impl Follower {
             let provider = self.provider.borrow().clone();
             let (began, mut requests) = (Instant::now(), 0);
             self.begun.set(self.begun.get() + 1);
-            let fetched = timeout(provider.timeout, provider.fetch(&mut requests)).await;
-            let late = |_| Failure::new(format!("no answer within {:?}", provider.timeout));
-            let fetched = fetched.map_err(late).flatten();
+            let fetched = provider.fetch(&mut requests).await;
             let taken = fetched.and_then(|set| self.take(&provider, set));
             let pause = match taken {
                 Ok(()) => provider.refresh_interval,
@@ -201,7 +198,8 @@ impl Follower {
         let is_withdrawn = before.0.iter().map(|key| !keys.has(key.fingerprint));
         let withdrawn = is_withdrawn.filter(|is_so| *is_so).count();
         log::info!(url = url, keys = keys.0.len(), withdrawn = withdrawn; "fetched a new key set");
-        if withdrawn > 0 {
+        // the first set of a new URL judges the clients from before the reload
+        if withdrawn > 0 || before.0.is_empty() {
             self.context.withdrawn.notify_one();
         }
         Ok(())
@@ -210,7 +208,11 @@ impl Follower {
     /// Logs when the provider begins and ends to fail, and tells `status`.
     fn report(&self, provider: &Provider, failure: Option<Failure>) {
         let url = provider.url.as_str();
+        let is_empty = self.keys.borrow().0.is_empty();
         match (self.failure.replace(failure.clone()), &failure) {
+            (None, Some(error)) if is_empty => {
+                log::error!(url = url, error:% = error; "cannot fetch the key set: connected clients stay, but no token is admitted until this URL gives one");
+            }
             (None, Some(error)) => {
                 log::error!(url = url, error:% = error; "cannot fetch the key set: only tokens of the last good set are admitted until the identity provider answers");
             }
@@ -220,7 +222,7 @@ impl Follower {
         let stale = failure.map(|failure| StaleKeys {
             url: url.to_owned(),
             cause: failure.to_string(),
-            is_empty: self.keys.borrow().0.is_empty(),
+            is_empty,
         });
         self.context
             .metrics

@@ -50,6 +50,10 @@ impl KeyRing {
             Keys::Fixed(keys) => return Ok(keys.clone()),
             Keys::Fetched(follower) => follower,
         };
+        // a token that is for the next source must not wait here
+        if !follower.has_fetched() {
+            jwt.check_claimed_issuer(token)?;
+        }
         let keys = follower.confirmed_keys().await;
         let Ok(header) = jsonwebtoken::decode_header(token) else {
             return Ok(keys);
@@ -58,22 +62,21 @@ impl KeyRing {
         if keys.0.iter().any(|key| key.fits(id)) {
             return Ok(keys);
         }
-        // it may be for the next source, and must not wait here
         jwt.check_claimed_issuer(token)?;
         Box::pin(follower.await_key(id, token.len())).await
     }
 
     /// Whether this key is in force.
-    pub(crate) async fn has(&self, key: Fingerprint) -> bool {
+    pub(crate) fn has(&self, key: Fingerprint) -> bool {
         match &self.0 {
             Keys::Fixed(keys) => keys.has(key),
-            Keys::Fetched(follower) => {
-                // after a reload that has named another URL, the key may yet come from there
-                if !follower.keys().has(key) {
-                    Box::pin(follower.await_first_fetch()).await;
-                }
-                follower.keys().has(key)
-            }
+            Keys::Fetched(follower) => follower.keys().has(key),
         }
+    }
+
+    /// Whether the clients of this key must go. After a reload that has named another URL, only a good set from there can tell.
+    pub(crate) fn is_withdrawn(&self, key: Fingerprint) -> bool {
+        let is_unknown = matches!(&self.0, Keys::Fetched(follower) if follower.keys().0.is_empty());
+        !is_unknown && !self.has(key)
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Provider {
     client: Client,
     bearer_file: Option<PathBuf>,
     pub(super) refresh_interval: Duration,
-    /// Bounds a whole fetch.
+    /// Bounds each request.
     pub(super) timeout: Duration,
 }
 
@@ -71,6 +71,11 @@ impl Provider {
             (fields.url.parse(SECURE_URL, secure_url)?, None)
         } else {
             let document = |text: &str| format!("{}{DISCOVERY_PATH}", text.trim_end_matches('/'));
+            if issuer.text()?.ends_with(DISCOVERY_PATH) {
+                issuer.refuse(format_args!(
+                    "remove {DISCOVERY_PATH}, which the broker adds"
+                ));
+            }
             let url = issuer.parse(SECURE_URL, |text| secure_url(&document(text)))?;
             (url, Some(issuer.text()?))
         };
@@ -137,13 +142,31 @@ impl Provider {
 
     async fn get(&self, url: &Url, requests: &mut u32) -> Result<Value, Failure> {
         *requests += 1;
+        let answer = tokio::time::timeout(self.timeout, self.request(url)).await;
+        answer.map_err(|_| {
+            Failure::new(format!(
+                "no answer within {:?}; raise timeout if the provider is that slow",
+                self.timeout
+            ))
+        })?
+    }
+
+    async fn request(&self, url: &Url) -> Result<Value, Failure> {
         let mut request = self.client.get(url.clone());
         // read each time, since Kubernetes replaces its tokens
         if let Some(path) = self.bearer_file.clone() {
             let token = blocking(move || side_file::read_secret(BEARER_KEY, &path)).await;
             request = request.bearer_auth(token.map_err(Failure::new)?.trim());
         }
-        let mut response = request.send().await.map_err(|error| Failure::of(&error))?;
+        let mut response = request
+            .send()
+            .await
+            .map_err(|error| match Failure::of(&error) {
+                Failure(text) if text.contains("UnknownIssuer") => {
+                    Failure(format!("{text}; set tls-ca to the provider's CA"))
+                }
+                other => other,
+            })?;
         let failure = |text: &str| Failure::new(format!("{url} answers with {text}"));
         match response.status() {
             StatusCode::OK => {}
@@ -195,7 +218,7 @@ fn new_client(
         .user_agent(concat!("corqtt/", env!("CARGO_PKG_VERSION")))
         .redirect(redirect::Policy::none())
         .no_proxy()
-        // is divided among the host's addresses, and a fetch may connect twice
+        // is divided among the host's addresses, and leaves time for the answer
         .connect_timeout(timeout / 2)
         // a firewall may drop a connection between two fetches
         .pool_max_idle_per_host(0);

@@ -3,16 +3,26 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
+use corqtt_port::locks::lock;
 use corqtt_settings::side_file::Block;
-use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
+use corqtt_topics::acl::{Matching, Rules};
 
+use super::claims::{Claims, Unreadable};
+use super::rule_sum;
 use crate::file_rules::{Warnings, read_rules};
+
+/// Claims whose text is a list with spaces between its names (RFC 8693, section 4.2). Elsewhere a space is part of a name.
+const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Roles {
     pub(super) claim: String,
-    rules: HashMap<String, Vec<Rule>>,
+    rules: HashMap<String, Arc<Rules>>,
+    /// When a token without rules was last logged.
+    reported: Mutex<Option<Instant>>,
 }
 
 impl Roles {
@@ -20,6 +30,7 @@ impl Roles {
     pub(super) fn read(
         root: &mut Block<'_>,
         file: &Path,
+        matching: Matching,
         located: &mut Vec<String>,
     ) -> Option<Self> {
         let (claim, roles) = (root.take("roles-claim"), root.take("roles"));
@@ -31,10 +42,25 @@ impl Roles {
         let mut warnings = Warnings::default();
         let roles = roles.entries().into_iter();
         let rules = roles.map(|(name, rules)| (name, read_rules(rules, file, &mut warnings)));
+        let rules = rules.map(|(name, rules)| (name, Arc::new(Rules::new(rules, matching))));
         let rules = rules.collect();
         located.extend(warnings.into_lines());
         let claim = claim.text()?;
-        Some(Self { claim, rules })
+        Some(Self {
+            claim,
+            rules,
+            reported: Mutex::default(),
+        })
+    }
+
+    /// All roles that a token names.
+    pub(super) fn claimed(&self, claims: &Claims) -> Result<Vec<String>, Unreadable> {
+        let names = claims.names(&self.claim)?;
+        if !SCOPE_CLAIMS.contains(&self.claim.as_str()) {
+            return Ok(names);
+        }
+        let scopes = names.iter().flat_map(|text| text.split_ascii_whitespace());
+        Ok(scopes.map(str::to_owned).collect())
     }
 
     /// Those of a token's roles that have rules, sorted. The others would only keep equal clients from sharing their rules.
@@ -45,7 +71,7 @@ impl Roles {
         names.into()
     }
 
-    /// A token's `own` rules together with those of its roles. For one filter, reading and writing add up, and a deny wins.
+    /// A token's `own` rules together with those of its roles.
     pub(super) fn join(
         &self,
         own: &Arc<Rules>,
@@ -53,18 +79,30 @@ impl Roles {
         matching: Matching,
     ) -> Arc<Rules> {
         let of_roles = names.iter().filter_map(|name| self.rules.get(name));
-        let mut permissions = HashMap::new();
-        for rule in own.rules().iter().chain(of_roles.flatten()) {
-            let new = rule.permission();
-            let joined = permissions.entry(rule.filter()).or_insert(new);
-            *joined = match (*joined, new) {
-                (Permission::Deny, _) | (_, Permission::Deny) => Permission::Deny,
-                (old, _) if old == new => new,
-                _ => Permission::ReadWrite,
-            };
+        let sets = Vec::from_iter(of_roles.chain([own]).filter(|set| !set.rules().is_empty()));
+        match sets[..] {
+            [only] => only.clone(),
+            _ => Arc::new(rule_sum::add(&sets, matching)),
         }
-        let rules = permissions.into_iter();
-        let rules = rules.map(|(filter, permission)| Rule::new(filter, permission));
-        Arc::new(Rules::new(rules, matching))
+    }
+
+    /// Logs, at a bounded rate, why the roles in a verified token give it no rule.
+    pub(super) fn report_unknown(&self, user: &str, claims: &Claims) {
+        let mut reported = lock(&self.reported);
+        if reported.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
+            return;
+        }
+        *reported = Some(Instant::now());
+        drop(reported);
+        let (claim, names) = (
+            self.claim.as_str(),
+            self.claimed(claims).unwrap_or_default(),
+        );
+        if names.is_empty() {
+            log::warn!(user = user, claim = claim; "a token has no rules, since it has no roles in this claim; check roles-claim");
+        } else {
+            let names = format!("{:.400}", names.join(", "));
+            log::warn!(user = user, claim = claim, roles = names.as_str(); "a token has no rules, since none of its roles is under roles in the source's file");
+        }
     }
 }
