@@ -149,6 +149,12 @@ def test_roles_add_up_and_a_deny_wins(jwt_site):
     assert list(both.subscribe("plant/ann/command")) == [0]
 
 
+def test_a_role_that_trusts_a_name_which_the_token_does_not_prove_warns(jwt_site):
+    roles = {"roles-claim": "roles", "roles": ROLES}
+    jwt_site({"auth-mode": 2, **roles}).broker.await_line("plant/%u/#", "a client chooses %u freely")
+    assert "freely" not in "".join(jwt_site(roles).broker.lines)
+
+
 def test_an_access_token_with_scopes_and_without_aud(jwt_site):
     site = jwt_site({"audience": "app", "audience-claim": "client_id", "roles-claim": "scope", "roles": ROLES})
     assert may_publish(site.connect(("ann", token(client_id="app", scope="openid sensor"))), "plant/ann/a")

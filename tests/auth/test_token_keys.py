@@ -123,6 +123,10 @@ def test_a_new_url_that_fails_is_an_outage_and_its_first_set_decides(open_site, 
     assert may_publish(kept, "a")
 
 
+def test_a_url_without_an_issuer_warns(open_site, provider):
+    open_site(Settings("jwt", {"jwks-url": provider.url(KEYS), "audience": "mqtt"})).broker.await_line("issuer is not set")
+
+
 def test_a_source_beside_another_needs_its_issuer(spawn, provider, tmp_path):
     (tmp_path / "secret").write_text(SECRET)
     fetching, other = provider.source(discovery=False).settings, ("jwt", {"secret-file": str(tmp_path / "secret")})

@@ -315,6 +315,7 @@ impl SourceFile {
             AuthSource::Jwt => Box::new(source::Jwt::read(
                 root,
                 path,
+                auth_mode,
                 timeout,
                 &mut warnings,
                 &mut located,

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corqtt_codec::namespace;
+use corqtt_settings::AuthWay;
 use corqtt_settings::side_file::{Block, Field};
 use corqtt_topics::acl::{Matching, Rules};
 use jsonwebtoken::errors::ErrorKind;
@@ -63,6 +64,7 @@ impl Jwt {
     pub(crate) fn read(
         root: &mut Block<'_>,
         file: &Path,
+        auth_mode: AuthWay,
         timeout: Duration,
         warnings: &mut Vec<String>,
         located: &mut Vec<String>,
@@ -87,14 +89,23 @@ impl Jwt {
         } else if audiences.is_empty() {
             warnings.push("audience is not set, so a token that was issued for another service is accepted too; set audience to the aud claim of the broker's tokens".to_owned());
         }
+        if validation.iss.is_none() && matches!(origin, Some(KeyOrigin::Provider(_))) {
+            warnings.push("issuer is not set, and a provider may sign for other organizations with the same keys; set issuer to the iss claim of the broker's tokens".to_owned());
+        }
         let matching = read_matching(root);
+        let roles = Roles::read(root, file, matching, located);
+        warnings.extend(
+            roles
+                .as_ref()
+                .and_then(|roles| roles.unproved_name(auth_mode)),
+        );
         Some(Self(Arc::new(Terms {
             audiences,
             audience_claim: text_or(root, "audience-claim", "aud"),
             user_claim: text_or(root, "user-claim", "sub"),
             acl_claim: text_or(root, "acl-claim", "acl"),
             tenant_claim: root.take("tenant-claim").text(),
-            roles: Roles::read(root, file, matching, located),
+            roles,
             matching,
             origin: origin?,
             validation,

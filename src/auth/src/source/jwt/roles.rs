@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use corqtt_port::locks::lock;
+use corqtt_settings::AuthWay;
 use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Matching, Rules};
 
@@ -51,6 +52,22 @@ impl Roles {
             rules,
             reported: Mutex::default(),
         })
+    }
+
+    /// A warning if a rule depends only on the name that a token does not prove.
+    pub(super) fn unproved_name(&self, auth_mode: AuthWay) -> Option<String> {
+        let (proved, chosen) = match auth_mode {
+            AuthWay::Username => ("%u", "%c"),
+            AuthWay::ClientId => ("%c", "%u"),
+            AuthWay::Anonymous => return None,
+        };
+        let rules = self.rules.values().flat_map(|rules| rules.rules());
+        let unproved =
+            rules.filter(|rule| rule.filter().contains(chosen) && !rule.filter().contains(proved));
+        let filter = unproved.min()?.filter();
+        Some(format!(
+            "a role has the rule {filter}, but with this auth-mode a client chooses {chosen} freely; use {proved}, which its token proves"
+        ))
     }
 
     /// All roles that a token names.
