@@ -21,8 +21,8 @@ JOBS, MEMBERS = 1_000_000, 20
 WORKERS, JOB_SECONDS, BUSY_SECONDS = 10, 0.01, 15
 RAMP_SECONDS_MAX, STEADY_SECONDS = 60, 5
 IDLE_GROUPS, IDLE_SECONDS = 1000, 10
-# Empty segments end after ten seconds.
-SETTLE_SECONDS = 15
+# Empty segments end after ten seconds, and the store then compacts their rows.
+SETTLE_SECONDS = 30
 
 
 def group_drain(bed: Testbed) -> None:
@@ -136,8 +136,11 @@ def group_idle(bed: Testbed) -> None:
         time.sleep(IDLE_SECONDS)
         return (sum(cpu_ns(node.process.pid) for node in nodes) - before) / (time.monotonic_ns() - began)
 
+    # a store that has any session notes the time, which is no cost of groups
+    for number, node in enumerate(nodes):
+        opened(node, V5, f"member-{number}", keep_alive=0, **persistent(V5))[0].close()
     base = cpu_share()
-    bed.table.note("CPU of three nodes without groups", f"{base:.2%} of a core")
+    bed.table.note("CPU of three nodes with sessions and without groups", f"{base:.2%} of a core")
     for number, node in enumerate(nodes):
         member, _ = opened(node, V5, f"member-{number}", keep_alive=0, **persistent(V5))
         for group in range(count):
