@@ -130,7 +130,11 @@ def test_what_waits_for_a_failed_disk_is_neither_acknowledged_nor_sent_until_it_
         (reader, _), (exact, _), (waiting, _) = admitted(broker, V5, "reader"), opened(broker), opened(broker)
         reader.subscribe("exact", 2)
         with immutable(disk / "store"):
-            exact.send(publish(V5, "exact", b"once", qos=2, pid=1), publish(V5, "stored", b"during", qos=1, pid=2))
+            exact.send(publish(V5, "exact", b"once", qos=2, pid=1))
+            # the reader's shard must have that message first, since it refuses it once the next one's write has failed
+            for wire in (exact, reader):
+                wire.expect_alive()
+            exact.send(publish(V5, "stored", b"during", qos=1, pid=2))
             assert_serves_what_needs_no_store(broker, name, "os error")
             for wire in (reader, exact):
                 wire.expect_alive()
