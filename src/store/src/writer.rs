@@ -556,10 +556,12 @@ impl Writer {
             || self.outage.as_ref().is_some_and(is_gone);
         if self.reported_full != is_full {
             self.reported_full = is_full;
-            self.metrics.full.store(is_full.into(), Relaxed);
+            // `/readyz` must say "full" for as long as any shard refuses, so the metric is set first and cleared last
+            self.metrics.full.store(1, Relaxed);
             for send in &self.answer_senders {
                 send(Answer::Full(is_full));
             }
+            self.metrics.full.store(is_full.into(), Relaxed);
         }
     }
 }
