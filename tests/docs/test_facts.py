@@ -40,7 +40,7 @@ def test_the_protocol_level():
         ("Raft snapshots", "cluster/src/machine/snapshot.rs", "SNAPSHOT_VERSION"),
         ("placement", "cluster/src/machine/placement.rs", "VERSION"),
         ("Backups", "src/store/src/backup/file.rs", "VERSION"),
-        ("HTTP logins", "src/admin/src/http/login/sync.rs", "STATE_FORMAT"),
+        ("HTTP logins", "src/login/src/sync.rs", "STATE_FORMAT"),
         ("Buffer of a", "src/events/src/buffer/disk.rs", "FORMAT_MAX"),
         ("users-seen.json", "src/auth/src/shared_users/baseline.rs", "FORMAT"),
         ("token-keys", "src/auth/src/source/jwt/key_file.rs", "VERSION"),

@@ -55,11 +55,11 @@ pub(crate) use access::Access;
 pub use agreement::Agreement;
 pub use api_state::{ApiState, ListenerInfo};
 pub(crate) use backup_source::BackupSource;
+pub use corqtt_login::command::{first_admin_file, main as dashboard_command};
+pub use corqtt_login::{Login, LoginTask};
 use error::Failure;
 pub use files::{Files, ReloadRequest, StartCheck};
 pub(crate) use history::History;
-pub use login::command::{first_admin_file, main as dashboard_command};
-pub use login::{Login, LoginTask};
 pub use metrics::Maxima;
 use permissions::Permissions;
 pub(crate) use serve::serve;
@@ -70,7 +70,7 @@ fn routes() -> (OpenApiRouter<Arc<Sources>>, Permissions) {
     let all = OpenApiRouter::new()
         .merge(health::routes())
         .merge(auth_users::routes())
-        .merge(login::routes::routes())
+        .merge(login::routes())
         .merge(api);
     (all, permissions)
 }

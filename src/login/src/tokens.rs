@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::users::Role;
 
 /// How long a login lasts.
-pub(super) const LOGIN_SECS: i64 = 24 * 3600;
+pub const LOGIN_SECS: i64 = 24 * 3600;
 
 /// The claims of a login. comqtt's tokens have only the first four.
 #[derive(Serialize, Deserialize)]

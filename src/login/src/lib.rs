@@ -5,8 +5,8 @@
 
 mod accounts;
 mod backup;
-pub(crate) mod command;
-pub(super) mod routes;
+pub mod command;
+mod requests;
 mod sync;
 mod throttle;
 mod tokens;
@@ -20,6 +20,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use corqtt_auth::OldFile;
 use corqtt_cluster::Proposer;
+use corqtt_settings::LoginSettings;
+use corqtt_settings::reload::Outcome;
+use corqtt_settings::side_file::read_bytes;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -28,14 +31,11 @@ use utoipa::ToSchema;
 use self::accounts::{Account, Change};
 use self::sync::{AccountSync, Command, View};
 use self::tokens::{ApiTokens, Claims};
-pub(super) use self::users::PASSWORD_CHARS_MIN;
-pub(crate) use self::users::Role;
-use corqtt_settings::LoginSettings;
-use corqtt_settings::reload::Outcome;
-use corqtt_settings::side_file::read_bytes;
-
 use self::verifier::Verifier;
-use super::error::Failure;
+
+pub use self::requests::{Credentials, DashboardUser};
+pub use self::tokens::LOGIN_SECS;
+pub use self::users::{PASSWORD_CHARS_MIN, Role};
 
 /// Where comqtt keeps its users.
 const COMQTT_USERS_FILE: &str = "config/dashboard-users.json";
@@ -48,12 +48,24 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 /// A caller with a valid token.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct Identity {
+pub struct Identity {
     #[serde(rename = "username")]
-    pub(crate) name: String,
-    pub(crate) role: Role,
+    pub name: String,
+    pub role: Role,
     /// The user may do nothing but change the password.
-    pub(crate) must_change: bool,
+    pub must_change: bool,
+}
+
+/// Why a login, a logout or a new password is refused.
+#[derive(Debug)]
+pub enum Refusal {
+    /// The user name or the password is wrong.
+    WrongLogin,
+    /// The login is locked for this long, or there were too many attempts.
+    Throttled(Duration),
+    UnknownRole(String),
+    BadNewPassword(String),
+    NotStored(anyhow::Error),
 }
 
 /// The contents of `dashboard.secret-file` and `dashboard.tokens-file`.
@@ -127,7 +139,7 @@ pub struct Login {
 pub struct LoginTask(AccountSync, mpsc::Receiver<Command>);
 
 impl LoginTask {
-    pub(crate) async fn run(self, cluster: Option<Proposer>) {
+    pub async fn run(self, cluster: Option<Proposer>) {
         self.0.run(cluster, self.1).await;
     }
 }
@@ -137,7 +149,7 @@ impl Login {
     ///
     /// # Errors
     /// A file that the settings name cannot be used.
-    pub(crate) fn open(settings: &LoginSettings) -> anyhow::Result<(Self, LoginTask)> {
+    pub fn open(settings: &LoginSettings) -> anyhow::Result<(Self, LoginTask)> {
         let users_file = provided_users_file(settings);
         let account_sync = AccountSync::open(
             &settings.directory,
@@ -158,7 +170,7 @@ impl Login {
     }
 
     /// Admits nobody, and has no files. It is for a node without an HTTP listener.
-    pub(crate) fn closed() -> Self {
+    pub fn closed() -> Self {
         Self {
             settings: LoginSettings::default(),
             users_file: PathBuf::new(),
@@ -175,8 +187,12 @@ impl Login {
         self.reload_secrets().into_iter().chain(of_users).collect()
     }
 
-    pub(super) fn old_file(&self) -> Option<OldFile> {
+    pub fn old_file(&self) -> Option<OldFile> {
         self.view.borrow().old_file.clone()
+    }
+
+    pub const fn is_behind_tls(&self) -> bool {
+        self.settings.tls.is_some()
     }
 
     pub fn users_file(&self) -> &Path {
@@ -219,11 +235,7 @@ impl Login {
     }
 
     /// Who holds this token; `None` if it is wrong, expired or revoked.
-    pub(super) async fn identify(
-        &self,
-        token: &str,
-        cluster: Option<&Proposer>,
-    ) -> Option<Identity> {
+    pub async fn identify(&self, token: &str, cluster: Option<&Proposer>) -> Option<Identity> {
         if let Some((name, role)) = self.secrets.borrow().api_tokens.find(token) {
             return Some(Identity {
                 name: name.clone(),
@@ -259,7 +271,7 @@ impl Login {
             username: account.user.username.clone(),
             role: account.user.role.clone(),
             iat: now,
-            exp: now + tokens::LOGIN_SECS,
+            exp: now + LOGIN_SECS,
             jti: Some(tokens::random::<8>()),
             stamp: Some(account.stamp.clone()),
             must_change,
@@ -287,7 +299,7 @@ impl Login {
     }
 
     /// Returns false if the change is outdated.
-    async fn change(&self, change: Change) -> Result<bool, Failure> {
+    async fn change(&self, change: Change) -> Result<bool, Refusal> {
         let (reply, changed) = oneshot::channel();
         // a refused command drops its reply
         let _ = self.commands.try_send(Command::Change(change, reply));
@@ -295,8 +307,6 @@ impl Login {
             .await
             .context("too many changes are waiting; try again")
             .flatten();
-        changed.map_err(|error| {
-            Failure::unavailable("the change was not stored", format!("{error:#}"))
-        })
+        changed.map_err(Refusal::NotStored)
     }
 }

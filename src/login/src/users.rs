@@ -21,7 +21,7 @@ const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores the rest of a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
 /// The minimum length of a new password. An existing password may be shorter.
-pub(crate) const PASSWORD_CHARS_MIN: usize = 8;
+pub const PASSWORD_CHARS_MIN: usize = 8;
 /// The password of comqtt's sample file.
 pub(super) const SAMPLE_PASSWORD: &str = "admin";
 const CHECKSUM_CHARS: usize = 16;
@@ -31,7 +31,7 @@ const INIT_PATH: &str = "users/dashboard.json";
 /// What a caller may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub enum Role {
     Admin,
     Viewer,
     Metrics,

@@ -14,7 +14,7 @@ use super::{Login, provided_users_file, sync};
 
 impl Login {
     /// The users, and the digests of their former hashes.
-    pub(crate) async fn back_up_users(&self, cluster: Option<&Proposer>) -> (Value, Vec<String>) {
+    pub async fn back_up_users(&self, cluster: Option<&Proposer>) -> (Value, Vec<String>) {
         let accounts = &self.latest(cluster).await.accounts;
         let mut users = accounts.users();
         // nobody has the generated password without its file, so the restored broker is to generate another
