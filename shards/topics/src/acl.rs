@@ -34,6 +34,8 @@ pub enum Action {
 pub struct Acl {
     list: Box<[Arc<Rules>]>,
     source: Arc<Rules>,
+    /// Each is judged on its own, like `source`, and can only allow more.
+    roles: Box<[Arc<Rules>]>,
 }
 
 /// The outcome for one topic or filter.
@@ -54,7 +56,16 @@ impl Acl {
         Self {
             list: list.into(),
             source,
+            roles: Box::default(),
         }
+    }
+
+    /// Also allows whatever one of `roles` would allow in place of the source's rules.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_roles(self, roles: Vec<Arc<Rules>>) -> Self {
+        let roles = roles.into();
+        Self { roles, ..self }
     }
 
     /// The entries of the black and white list that apply to the client.
@@ -84,41 +95,39 @@ impl Acl {
     /// Judges a topic name.
     #[must_use]
     pub fn judge(&self, action: Action, topic: &str, names: Names<'_>) -> Decision<'_> {
-        as_written(topic, names, |topic, names| {
-            self.judge_written(action, topic, names)
+        self.judge_each(|layers| {
+            as_written(topic, names, |topic, names| {
+                layers.judge(action, topic, names)
+            })
         })
-    }
-
-    fn judge_written(&self, action: Action, topic: &str, names: Names<'_>) -> Decision<'_> {
-        let mut layers = self.layers().enumerate();
-        let found = layers.find_map(|(at, rules)| Some((at, rules.decide(action, topic, names)?)));
-        Decision {
-            allowed: found.is_some_and(|(_, rule)| rule.permission().allows(action)),
-            rule: found.map(|(_, rule)| rule),
-            by_list: found.is_some_and(|(at, _)| at < self.list.len()),
-        }
     }
 
     /// Judges a topic filter, given without `$share/GROUP/`, by the rule that covers all of it. With [`Matching::Mosquitto`], a
     /// rule of the source that lets the client read a part of the filter can grant it too.
     #[must_use]
     pub fn judge_subscription(&self, filter: &str, names: Names<'_>) -> Decision<'_> {
-        as_written(filter, names, |filter, names| {
-            self.judge_written_filter(filter, names)
+        self.judge_each(|layers| {
+            as_written(filter, names, |filter, names| {
+                layers.judge_filter(filter, names)
+            })
         })
     }
 
-    fn judge_written_filter(&self, filter: &str, names: Names<'_>) -> Decision<'_> {
-        let decision = self.judge_written(Action::Read, filter, names);
-        if decision.allowed || decision.by_list || self.source.matching() != Matching::Mosquitto {
-            return decision;
+    /// The decision of the list, or else the first that allows among those of the source and of the roles.
+    #[inline]
+    fn judge_each<'a>(&'a self, judge: impl Fn(Layers<'a>) -> Decision<'a>) -> Decision<'a> {
+        let (list, source) = (&*self.list, &*self.source);
+        let mut decision = judge(Layers { list, source });
+        for source in &self.roles {
+            if decision.allowed || decision.by_list {
+                break;
+            }
+            let of_role = judge(Layers { list: &[], source });
+            if of_role.allowed || decision.rule.is_none() {
+                decision = of_role;
+            }
         }
-        let grant = self.source.exception(true, filter, decision.rule, names);
-        Decision {
-            allowed: grant.is_some(),
-            rule: grant.or(decision.rule),
-            by_list: false,
-        }
+        decision
     }
 
     /// True only if the client may read every topic that `filter` matches, so that its deliveries need not be judged.
@@ -131,20 +140,61 @@ impl Acl {
             }
             _ => return false,
         };
-        for rules in self.layers() {
+        // `None`: these rules do not cover the filter, and forbid no part of it
+        let reads_all = |rules: &Arc<Rules>| {
             let covering = rules.decide(Action::Read, filter, names);
-            if rules.exception(false, filter, covering, names).is_some() {
-                return false;
+            match rules.exception(false, filter, covering, names) {
+                Some(_) => Some(false),
+                None => covering.map(|rule| rule.permission().allows(Action::Read)),
             }
-            if let Some(rule) = covering {
-                return rule.permission().allows(Action::Read);
-            }
-        }
-        false
+        };
+        let by_list = self.list.iter().find_map(reads_all);
+        by_list.unwrap_or_else(|| self.granting().any(|rules| reads_all(rules) == Some(true)))
+    }
+
+    /// The rules of the source, and those of each role.
+    fn granting(&self) -> impl Iterator<Item = &Arc<Rules>> {
+        [&self.source].into_iter().chain(&self.roles)
     }
 
     fn layers(&self) -> impl Iterator<Item = &Rules> {
-        self.list.iter().chain([&self.source]).map(|rules| &**rules)
+        self.list
+            .iter()
+            .chain(self.granting())
+            .map(|rules| &**rules)
+    }
+}
+
+/// Sets of rules, of which the first with a matching rule decides. They judge topics and names as the client writes them.
+#[derive(Clone, Copy)]
+struct Layers<'a> {
+    list: &'a [Arc<Rules>],
+    source: &'a Rules,
+}
+
+impl<'a> Layers<'a> {
+    fn judge(self, action: Action, topic: &str, names: Names<'_>) -> Decision<'a> {
+        let list = self.list.iter().map(|rules| &**rules);
+        let mut layers = list.chain([self.source]).enumerate();
+        let found = layers.find_map(|(at, rules)| Some((at, rules.decide(action, topic, names)?)));
+        Decision {
+            allowed: found.is_some_and(|(_, rule)| rule.permission().allows(action)),
+            rule: found.map(|(_, rule)| rule),
+            by_list: found.is_some_and(|(at, _)| at < self.list.len()),
+        }
+    }
+
+    fn judge_filter(self, filter: &str, names: Names<'_>) -> Decision<'a> {
+        let decision = self.judge(Action::Read, filter, names);
+        if decision.allowed || decision.by_list || self.source.matching() != Matching::Mosquitto {
+            return decision;
+        }
+        let grant = self.source.exception(true, filter, decision.rule, names);
+        Decision {
+            allowed: grant.is_some(),
+            rule: grant.or(decision.rule),
+            by_list: false,
+        }
     }
 }
 

@@ -46,6 +46,43 @@ fn the_longest_filter_alone_decides_and_a_tie_refuses() {
 }
 
 #[test]
+fn roles_allow_exactly_what_one_of_them_allows_alone() {
+    let filters = ["#", "a/#", "a", "+/b", "a/%u", "a/b#"];
+    let topics = ["a", "a/b", "a/ann", "c/b", "c"];
+    let all_rules = filters.map(|filter| (0..4).map(move |access| (filter, access)));
+    let all_rules = Vec::from_iter(all_rules.into_iter().flatten());
+    let mut sets = Vec::new();
+    for (at, rule) in all_rules.iter().enumerate() {
+        let pairs = all_rules[at..].iter().step_by(5);
+        sets.extend(pairs.map(|other| rules(&[*rule, *other], Matching::Longest)));
+    }
+    let none = rules(&[], Matching::Longest);
+    for list in [Vec::new(), vec![rules(&[("a/b", 2)], Matching::Longest)]] {
+        let alone = |set: &Arc<Rules>| Acl::new(list.clone(), set.clone());
+        let pairs = sets
+            .iter()
+            .flat_map(|one| sets.iter().map(move |other| (one, other)));
+        for (one, other) in pairs {
+            let sum = alone(one).with_roles(vec![none.clone(), other.clone()]);
+            let is_sum = |fact: &dyn Fn(&Acl) -> bool| {
+                fact(&sum) == (fact(&alone(one)) || fact(&alone(other)))
+            };
+            for topic in topics {
+                assert!(is_sum(&|acl| reads(acl, topic)), "{topic} {sum:?}");
+                assert!(is_sum(&|acl| writes(acl, topic)), "{topic} {sum:?}");
+            }
+            for filter in ["#", "a/#", "a/+", "+/b"] {
+                assert!(is_sum(&|acl| subscribes(acl, filter)), "{filter} {sum:?}");
+                assert!(
+                    is_sum(&|acl| acl.reads_all_of(filter, ANN)),
+                    "{filter} {sum:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn a_rule_covers_what_is_below_it_only_with_prefix_match() {
     let listed = [("#", 3), ("secret", 0)];
     assert!(reads(&acl(&listed), "secret/x") && reads(&acl(&listed), "$SYS/x"));
