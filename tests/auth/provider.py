@@ -35,9 +35,11 @@ class Provider(Service):
     def reply(self, request):
         if self.bearer and request.headers["Authorization"] != f"Bearer {self.bearer}":
             return Reply(401)
+        # a copy, since the test's thread changes the list
+        published = list(self.published)
         documents = {
             DISCOVERY: {"issuer": self.issuer, "jwks_uri": self.url(KEYS)},
-            KEYS: {"keys": [public(self.key(key_id), key_id) for key_id in self.published]},
+            KEYS: {"keys": [public(self.key(key_id), key_id) for key_id in published]},
         }
         return self.replies.get(request.path) or Reply(200, json.dumps(documents[request.path]))
 
