@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tokens that PyJWT has made."""
 
+import itertools
 import json
 import time
 
@@ -11,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, eventually, may_publish
 from auth.sources import BOTH, DENY, WRITE, Settings
+from harness.client import Will
 
 SECRET = "s3cret" * 11
 MAXIMUM_CONNECT_TIME = 0xA0
@@ -35,7 +37,7 @@ def test_only_a_valid_token_of_this_user_logs_in(jwt_site):
     good, now = {"iss": "login", "aud": ["web", "mqtt"]}, int(time.time())
     assert site.login(("ann", token(**good))) == ACCEPTED
     assert site.login(("ann", token(algorithm="HS512", nbf=now - 5, exp=2**63, **good))) == ACCEPTED
-    changes = [{"sub": "bob"}, {"exp": now - 1}, {"nbf": now + 50}, {"iss": "other"}, {"aud": "web"}, {"key": "x" * 64}]
+    changes = [{"sub": "bob"}, {"exp": now - 1}, {"nbf": now + 600}, {"iss": "other"}, {"aud": "web"}, {"key": "x" * 64}]
     changes += [{claim: None} for claim in ("sub", "exp", "iss", "aud")] + [{"key": None, "algorithm": "none"}]
     for change in changes:
         assert site.login(("ann", token(**{**good, **change}))) == BAD_LOGIN, change
@@ -70,6 +72,14 @@ def test_claims_are_read_as_issuers_write_them(jwt_site):
     assert [login(name, sub=42) for name in ("42", "042", "42.0")] == [ACCEPTED, BAD_LOGIN, BAD_LOGIN]
 
 
+def test_the_issuers_clock_may_be_ahead_but_no_token_outlasts_its_exp(jwt_site):
+    site = jwt_site()
+    assert site.login(("ann", token(nbf=time.time() + 29, iat=time.time() + 29))) == ACCEPTED
+    assert site.login(("ann", token(exp=time.time() - 0.001))) == BAD_LOGIN
+    reason, line = site.cause(("ann", token(nbf=time.time() + 60)))
+    assert reason == BAD_LOGIN and "ahead of the broker's clock" in line
+
+
 # On a broker of its own, since only ten refusals a second get a line in the log.
 def test_a_claim_of_the_wrong_type_is_named_in_the_log(jwt_site):
     site = jwt_site({"audience": "mqtt"})
@@ -93,7 +103,7 @@ def test_a_claim_that_cannot_be_read_refuses_the_login_and_is_named(jwt_site):
     site = jwt_site({"tenant-claim": "iot.tenant", "roles-claim": "groups"})
     cases = [("acl", {"acl": value}) for value in (["#"], {"#": "3"}, "{not JSON", "3")]
     cases += [("iot.tenant", {"iot": value}) for value in ("acme", {"tenant": ["acme", "bolt"]}, {"tenant": []})]
-    for claim, claims in [*cases, ("groups", {"groups": [1]})]:
+    for claim, claims in [*cases, ("groups", {"groups": [1]}), ("groups", {"groups": {"admin": False}})]:
         reason, line = site.cause(("ann", token(**claims)))
         assert reason == NOT_AUTHORIZED and f"claim {claim} cannot be read" in line, claims
 
@@ -107,7 +117,7 @@ def test_roles_select_rules_of_the_file_and_follow_its_changes(jwt_site):
 
     both = connect(["reader", "writer", "unknown"], acl={"own": WRITE})
     both.subscribe("plant/in")
-    others = [connect(roles) for roles in ("writer", "reader writer", ["writer", "guest"], [])]
+    others = [connect(roles) for roles in ("writer", "reader writer", "guest", [])]
     assert [may_publish(client, "plant/a") for client in (both, *others)] == [True, True, False, False, False]
     site.file.write_text(site.file.read_text().replace("plant/#: write", "office/#: write"))
     site.reload()
@@ -119,40 +129,55 @@ ROLES = {
     "sensor": {"plant/%u/#": "write"},
     "operator": {"plant/#": "readwrite"},
     "viewer": {"plant/pump/#": "read"},
-    "banned": {"#": "deny"},
-    "discreet": {"+/key": "deny"},
+    "discreet": {"plant/#": "readwrite", "plant/key": "deny"},
     "confined": {"#": "deny", "plant/#": "read"},
     "careful": {"#": "readwrite", "+/pump/a": "read"},
 }
 
 
-def test_roles_add_up_and_a_deny_wins(jwt_site):
+def test_a_client_may_do_what_one_of_its_roles_allows(jwt_site):
     site = jwt_site({"roles-claim": "roles", "roles": ROLES})
 
-    def connect(roles, **claims):
-        return site.connect(("ann", token(roles=roles.split(), **claims)))
+    def allowed(*roles, **claims):
+        client = site.connect(("ann", token(roles=roles, **claims)))
+        return [topic for topic in topics if may_publish(client, topic)]
 
     topics = ["plant/ann/a", "plant/pump/a", "plant/key", "office"]
-    cases = {
-        "sensor viewer": topics[:1],
-        "operator viewer": topics[:3],
-        "operator banned": [],
-        "operator discreet": topics[:2],
-        "sensor confined": topics[:1],
-        "viewer careful": ["plant/ann/a", "plant/key", "office"],
-    }
-    for roles, allowed in cases.items():
-        client = connect(roles)
-        assert [topic for topic in topics if may_publish(client, topic)] == allowed, roles
-    assert not may_publish(connect("banned", acl={"office": BOTH}), "office")
-    both = connect("sensor operator")
-    assert list(both.subscribe("plant/ann/command")) == [0]
+    alone = {role: allowed(role) for role in ROLES}
+    assert (alone["sensor"], alone["discreet"], alone["viewer"]) == (topics[:1], topics[:2], [])
+    for one, other in itertools.combinations(ROLES, 2):
+        assert set(allowed(one, other)) == {*alone[one], *alone[other]}, (one, other)
+    assert allowed("sensor", acl={"office": BOTH, "plant/#": DENY}) == ["plant/ann/a", "office"]
 
 
-def test_a_role_that_trusts_a_name_which_the_token_does_not_prove_warns(jwt_site):
-    roles = {"roles-claim": "roles", "roles": ROLES}
-    jwt_site({"auth-mode": 2, **roles}).broker.await_line("plant/%u/#", "a client chooses %u freely")
-    assert "freely" not in "".join(jwt_site(roles).broker.lines)
+def test_a_subscriber_gets_what_one_of_its_roles_may_read(jwt_site):
+    site = jwt_site({"roles-claim": "roles", "roles": ROLES | {"keeper": {"plant/key": "read"}}})
+    publisher = site.connect(("ann", token(roles="operator")))
+    for roles, first in ((["sensor", "discreet"], "plant/a"), (["keeper", "discreet"], "plant/key")):
+        subscriber = site.connect(("ann", token(roles=roles)))
+        assert list(subscriber.subscribe("plant/#")) == [0]
+        assert may_publish(publisher, "plant/key") and may_publish(publisher, "plant/a")
+        assert subscriber.receive().topic == first
+
+
+def test_the_keys_of_an_object_are_roles(jwt_site):
+    claim, grants = "urn:zitadel:iam:org:project:roles", {"sensor": {"2077": "acme.example.com"}}
+    site = jwt_site({"roles-claim": claim, "roles": ROLES})
+    for value in (grants, [grants]):
+        client = site.connect(("ann", token(**{claim: value})))
+        assert [may_publish(client, topic) for topic in ("plant/ann/a", "plant/bob/a")] == [True, False]
+
+
+def test_a_reload_gives_no_client_a_role_with_a_name_that_it_has_not_proved(jwt_site):
+    site = jwt_site({"auth-mode": 2, "roles-claim": "roles", "roles": {"sensor": {"plant/%c/#": "write"}}})
+    client = site.connect(("bob", token(roles="sensor")), "ann")
+    text = site.file.read_text().replace("%c", "%u")
+    site.file.write_text(text)
+    assert "a client chooses %u freely" in site.reload()
+    assert [may_publish(client, f"plant/{name}/a") for name in ("ann", "bob")] == [True, False]
+    site.file.write_text(text.replace("auth-mode: 2", "auth-mode: 1"))
+    site.reload()
+    assert client.await_closed() == NOT_AUTHORIZED
 
 
 def test_an_access_token_with_scopes_and_without_aud(jwt_site):
@@ -202,12 +227,14 @@ def test_the_rules_are_in_the_token_and_outlast_a_reload(jwt_site):
     assert may_publish(client, "devices/d1/a")
 
 
-def test_the_connection_ends_when_the_token_expires(jwt_site):
+def test_the_connection_ends_with_its_will_when_the_token_expires(jwt_site):
     site, lifetime = jwt_site(), 2
+    watcher = site.connect(("ann", token(acl={"#": BOTH})))
+    watcher.subscribe("gone")
     while True:
         expires = int(time.time()) + lifetime
-        client = site.client(("ann", token(exp=expires)))
-        client.start_connect()
+        client = site.client(("ann", token(exp=expires, acl={"gone": WRITE})))
+        client.start_connect(will=Will("gone"))
         client.loop.until(lambda client=client: client.connack, "CONNACK")
         if client.connack[1] == ACCEPTED:
             break
@@ -216,6 +243,7 @@ def test_the_connection_ends_when_the_token_expires(jwt_site):
         lifetime *= 2
     assert client.await_closed() == MAXIMUM_CONNECT_TIME
     assert time.time() > expires - 0.1
+    assert watcher.receive().topic == "gone"
 
 
 KEYS = {

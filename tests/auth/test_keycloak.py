@@ -49,7 +49,12 @@ def test_the_manuals_example(open_site, keycloak):
 
 
 @pytest.mark.parametrize(
-    ("name", "mapper"), [("iot.tenant", claim("iot.tenant", "acme")), ("organization", claim("organization", '["acme"]', "JSON"))]
+    ("name", "mapper"),
+    [
+        ("iot.tenant", claim("iot.tenant", "acme")),
+        ("organization", claim("organization", '["acme"]', "JSON")),
+        ("organization", claim("organization", '{"acme": {"id": "42c3e46f"}}', "JSON")),
+    ],
 )
 def test_a_tenant_and_a_ban(open_site, keycloak, tmp_path, name, mapper):
     operator = Operator(tmp_path)

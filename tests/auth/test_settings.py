@@ -18,10 +18,11 @@ from harness.transport import listener
 def check(tmp_path):
     """Runs `--check` with a source's file of this text; returns the exit status and the report."""
 
-    def run(kind, text, *flags, auth=None):
+    def run(kind, text, *flags, auth=None, listeners=None):
         (tmp_path / "source.yml").write_text(text)
         auth = {"way": 1, "datasource": kind, "conf-path": "source.yml", **(auth or {})}
-        (tmp_path / "corqtt.yml").write_text(yaml.safe_dump({"auth": auth}))
+        mqtt = {"mqtt": {"listeners": listeners}} if listeners else {}
+        (tmp_path / "corqtt.yml").write_text(yaml.safe_dump({"auth": auth, **mqtt}))
         command = [binary(), "--conf=corqtt.yml", "--check", *flags]
         done = subprocess.run(command, check=False, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
         return done.returncode, done.stdout
@@ -47,6 +48,41 @@ def test_a_path_in_a_sources_file_may_begin_at_the_folder_of_the_settings(check,
     assert status == 1 and "secret-file: cannot use" in report and "unknown key" not in report
     (tmp_path / "secret").write_text("x" * 32)
     assert check("jwt", text)[0] == 0
+
+
+TOKENS = "issuer: https://login.example\naudience: mqtt\n"
+
+
+@pytest.mark.parametrize(
+    ("of_file", "of_listener", "warns"),
+    [("", {}, True), ("require-tenant: true", {}, False), ("", {"require-tenant": True}, False), ("", {"tenant": "acme"}, False)],
+)
+def test_a_tenant_claim_that_a_token_may_lack_warns(check, of_file, of_listener, warns):
+    status, report = check("jwt", f"{TOKENS}tenant-claim: org\n{of_file}", listeners=[listener("tcp") | of_listener])
+    assert (status, "set require-tenant: true" in report) == (0, warns), report
+
+
+@pytest.mark.parametrize(
+    ("of_file", "of_listener", "rule", "chosen"),
+    [
+        ("auth-mode: clientid", {}, "a/%u", "%u"),
+        ("auth-mode: username", {}, "a/%c", "%c"),
+        ("auth-mode: username", {"auth": "clientid"}, "a/%u", "%u"),
+        ("auth-mode: anonymous\nacl-mode: clientid", {}, "a/%u", "%u"),
+        ("auth-mode: clientid", {}, "a/%c/%u", None),
+        ("auth-mode: username", {"auth": "clientid"}, "a/%c", None),
+    ],
+)
+def test_a_role_must_not_trust_a_name_that_the_token_does_not_prove(check, of_file, of_listener, rule, chosen):
+    text = f"{TOKENS}{of_file}\nroles-claim: roles\nroles: {{sensor: {{{rule}: write}}}}"
+    status, report = check("jwt", text, listeners=[listener("tcp") | of_listener])
+    assert status == (1 if chosen else 0), report
+    assert (f"the role sensor has the rule {rule}, but a client chooses {chosen} freely" in report) == bool(chosen)
+
+
+def test_a_role_that_only_denies_warns(check):
+    status, report = check("jwt", f"{TOKENS}roles-claim: roles\nroles:\n  barred: {{'#': deny}}")
+    assert status == 0 and "source.yml:5: the role barred has only deny rules" in report
 
 
 @pytest.mark.parametrize(

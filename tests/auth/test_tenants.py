@@ -119,11 +119,23 @@ def test_a_claim(tenant_site, tmp_path, blacklist):
         assert tenant_of(site, ("ann", token(org=tenant))) == expected, tenant
 
 
-def test_a_nested_claim_and_a_list_of_one(tenant_site, tmp_path):
+def test_a_nested_claim_and_a_list_or_object_of_one(tenant_site, tmp_path):
     (tmp_path / "secret").write_text(SECRET)
     site = tenant_site(Settings("jwt", {"secret-file": str(tmp_path / "secret"), "tenant-claim": "iot.tenant"}))
-    for tenant, expected in [*CASES, (["bolt"], "bolt"), ([None], "refused"), ([["bolt"]], "refused")]:
+    lists = [(["bolt"], "bolt"), ([None], "refused"), ([["bolt"]], "refused")]
+    objects = [({"bolt": {"id": "42c3"}}, "bolt"), ({"acme": {}, "bolt": {}}, "refused"), ({}, "refused")]
+    for tenant, expected in CASES + lists + objects:
         assert tenant_of(site, ("ann", token(iot={"tenant": tenant}))) == expected, tenant
+
+
+def test_a_role_that_zitadel_grants_in_one_organization_does_not_count_in_another(tenant_site, tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+    claim = "urn:zitadel:iam:org:project:roles"
+    keys = {"tenant-claim": "org", "roles-claim": claim, "roles": {"operator": {"#": "write"}}}
+    site = tenant_site(Settings("jwt", {"secret-file": str(tmp_path / "secret")} | keys))
+    for grants, counts in (({"acme": "a.example"}, True), ({"1": "bolt", "2": "acme"}, True), ({"bolt": "b.example"}, False)):
+        assert may_publish(site.connect(("ann", token(org="acme", **{claim: {"operator": grants}}))), "a") == counts
+    site.broker.await_line("granted by another organization")
 
 
 @pytest.mark.parametrize("requires_tenant", [True, False])

@@ -5,6 +5,7 @@ import base64
 import contextlib
 import json
 import ssl
+import threading
 import time
 
 import pytest
@@ -14,13 +15,17 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish
 from auth.provider import DISCOVERY, KEYS, Provider, public
 from auth.service import Reply
-from auth.sources import Settings
+from auth.sources import Settings, UsersFile
 from auth.test_jwt import SECRET, token
 from auth.test_tenants import settings_with
-from harness import V5, certificates
+from harness import DEADLINE, V5, certificates
+from harness.backup import Operator
 from harness.broker import ROOT, ExitedAtStart
+from harness.client import Will
+from harness.cluster import get
 from harness.ctl import Ctl
-from harness.login import dashboard_command
+from harness.login import bearer, dashboard_command
+from harness.transport import listener
 from harness.wire import CONNACK, Wire, connect
 
 STALE = "corqtt_auth_stale_key_sets"
@@ -47,6 +52,26 @@ def watched(open_site, tmp_path):
     return start
 
 
+@contextlib.contextmanager
+def silent(provider):
+    """The provider answers only afterwards."""
+    ended, reply = threading.Event(), provider.reply
+    provider.reply = lambda request: (ended.wait(DEADLINE * 4), reply(request))[1]
+    try:
+        yield
+    finally:
+        ended.set()
+
+
+def await_ready(broker):
+    eventually(lambda: get(broker, "/readyz")[0] == 200, "the node is ready")
+
+
+def lacks_keys(broker):
+    status, answer = get(broker, "/readyz")
+    return status == 503 and "no keys" in str(answer)
+
+
 @pytest.mark.parametrize("discovery", [True, False], ids=["discovery", "jwks-url"])
 def test_a_new_key_works_at_its_first_login(open_site, provider, discovery):
     site = open_site(provider.source(discovery=discovery))
@@ -55,6 +80,71 @@ def test_a_new_key_works_at_its_first_login(open_site, provider, discovery):
     assert [request.path for request in provider.requests] == [DISCOVERY] * discovery + [KEYS]
     provider.published.append("second")
     assert site.login(provider.user("second")) == ACCEPTED
+
+
+@pytest.mark.parametrize("key_id", ["only", None])
+def test_a_key_that_replaces_another_under_the_same_id_works_at_its_first_login(open_site, provider, key_id):
+    def publish(name):
+        provider.replies[KEYS] = Reply(200, json.dumps({"keys": [public(provider.key(name), key_id)]}))
+
+    def user(name):
+        return "ann", token(provider.key(name), "ES256", key_id and {"kid": key_id}, iss=provider.issuer, aud="mqtt")
+
+    publish("old")
+    site = open_site(provider.source(discovery=False))
+    client = site.connect(user("old"))
+    publish("new")
+    assert [site.login(user(name)) for name in ("new", "old")] == [ACCEPTED, BAD_LOGIN]
+    assert client.await_closed() == NOT_AUTHORIZED
+
+
+def test_only_a_token_that_a_new_key_could_verify_waits_for_the_provider(open_site, provider):
+    site = open_site(provider.source(discovery=False))
+    assert site.login(provider.user()) == ACCEPTED
+    with contextlib.closing(Wire(site.broker, V5)) as forged:
+        with silent(provider):
+            forged.send(connect(V5, "c", username="ann", password=provider.user("other", {"kid": "first"})[1].encode()))
+            eventually(lambda: len(provider.requests) == 2, "the wrong signature causes a fetch")
+            assert site.login(provider.user()) == ACCEPTED
+            assert site.login(provider.user(exp=1)) == BAD_LOGIN
+            assert site.login(provider.user("other", {"kid": "first"}, iss="https://other.example")) == BAD_LOGIN
+            assert site.login(("ann", token(iss=provider.issuer, aud="mqtt"))) == BAD_LOGIN
+        assert forged.expect(CONNACK).reason == BAD_LOGIN
+
+
+def test_a_node_is_not_ready_until_it_has_keys(open_site, provider):
+    provider.replies[KEYS] = Reply(503)
+    with silent(provider):
+        site = open_site(provider.source(discovery=False))
+        eventually(lambda: lacks_keys(site.broker), "the start is over, and only the keys are missing")
+    assert site.login(provider.user()) == UNAVAILABLE
+    assert lacks_keys(site.broker)
+    provider.replies.clear()
+    assert site.login(provider.user()) == ACCEPTED
+    await_ready(site.broker)
+
+
+OTHER_LOGINS = {
+    "anonymous": {"more": {"allow-anonymous": True}},
+    "white list": {"blacklist": {"auth": [{"username": "ann", "allow": True}]}},
+    "open listener": {"listeners": [("tcp", listener("tcp")), ("tcp", listener("tcp") | {"auth": "anonymous"})]},
+}
+
+
+@pytest.mark.parametrize("options", OTHER_LOGINS.values(), ids=OTHER_LOGINS)
+def test_a_node_without_keys_is_ready_if_it_admits_clients_without_a_token(open_site, provider, options):
+    provider.replies[KEYS] = Reply(503)
+    site = open_site(provider.source(), **options)
+    await_ready(site.broker)
+
+
+def test_a_node_without_keys_is_ready_if_it_has_another_source(spawn, provider, tmp_path):
+    provider.replies[KEYS] = Reply(503)
+    users = UsersFile()
+    users.put("service", "x", {})
+    sources = settings_with(tmp_path, people=("jwt", provider.source().settings), services=("file", users.settings))
+    broker = spawn(conf=yaml.safe_dump(sources))
+    await_ready(broker)
 
 
 def test_no_key_or_url_is_taken_from_a_token_and_no_secret_from_a_set(open_site, provider):
@@ -80,6 +170,22 @@ def test_a_key_that_the_provider_withdraws_ends_only_its_clients(open_site, prov
     assert leaked.await_closed() == NOT_AUTHORIZED
     site.broker.await_line("the key that signed its token was withdrawn")
     assert may_publish(other, "a")
+
+
+def test_a_withdrawn_key_discards_the_will_and_a_ban_does_not(open_site, provider, tmp_path):
+    operator = Operator(tmp_path)
+    provider.published.append("leaked")
+    site = open_site(provider.source(discovery=False), dashboard=operator.settings["dashboard"])
+    watcher = site.connect(provider.user())
+    watcher.subscribe("gone/#")
+    leaked = site.client(provider.user("leaked")).connect(will=Will("gone/leaked"))
+    site.client(provider.user(), "banned").connect(will=Will("gone/banned"))
+    provider.published.remove("leaked")
+    site.reload()
+    assert leaked.await_closed() == NOT_AUTHORIZED
+    bearer(site.broker, operator.token).post("/api/v1/bans", {"kind": "client_id", "value": "banned"})
+    assert watcher.receive().topic == "gone/banned"
+    assert watcher.fence(watcher) == []
 
 
 def test_a_key_that_is_taken_out_of_a_file_ends_only_its_clients(open_site, provider, tmp_path):
@@ -146,8 +252,8 @@ def test_a_source_beside_another_needs_its_issuer(spawn, provider, tmp_path):
 @pytest.mark.full
 def test_discovery_and_the_key_set_each_have_the_whole_timeout(open_site, provider):
     reply = provider.reply
-    provider.reply = lambda request: (time.sleep(2), reply(request))[1]
-    assert open_site(provider.source(), {"timeout": "3500ms"}).login(provider.user()) == ACCEPTED
+    provider.reply = lambda request: (time.sleep(5), reply(request))[1]
+    assert open_site(provider.source(), {"timeout": "9s"}).login(provider.user()) == ACCEPTED
 
 
 BAD_ANSWERS = {
@@ -183,6 +289,7 @@ def test_the_last_good_set_outlasts_a_restart_and_status_says_that_it_is_stale(w
         assert site.login(provider.user()) == ACCEPTED
         eventually(lambda: "is stale" in site.status().stdout, "status names the stale set")
         assert site.status().returncode == 1
+        await_ready(site.broker)
         site.broker.stop()
         # the stored set is of another URL
         site = watched(provider.source(discovery=False))
@@ -231,9 +338,11 @@ def test_tls_is_verified_and_the_bearer_token_is_read_for_each_request(open_site
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("is_failing", [False, True], ids=["up", "failing"])
-def test_ten_thousand_unknown_key_ids_in_a_minute_cause_at_most_twenty_requests(open_site, provider, is_failing):
-    tokens = [provider.user(headers={"kid": f"unknown-{number}"})[1].encode() for number in range(10_000)]
+@pytest.mark.parametrize("case", ["unknown ids", "unknown ids in an outage", "wrong signatures"])
+def test_ten_thousand_unknown_keys_in_a_minute_cause_at_most_twenty_requests(open_site, provider, case):
+    is_failing = "outage" in case
+    key_ids = ("first" if case == "wrong signatures" else f"unknown-{number}" for number in range(10_000))
+    tokens = [provider.user("other", {"kid": key_id})[1].encode() for key_id in key_ids]
     times, reply = [], provider.reply
     provider.reply = lambda request: (times.append(time.monotonic()), reply(request))[1]
     site = open_site(provider.source(), level="info")
@@ -251,6 +360,6 @@ def test_ten_thousand_unknown_key_ids_in_a_minute_cause_at_most_twenty_requests(
             with contextlib.closing(waiting.pop(0)) as wire:
                 reasons.add(wire.expect(CONNACK).reason)
     most = max(sum(start <= at <= start + 60 for at in times) for start in times)
-    print(f"10,000 tokens in {time.monotonic() - began:.0f} s, at most {most} requests in a minute")
+    print(f"{case}: 10,000 tokens in {time.monotonic() - began:.0f} s, at most {most} requests in a minute")
     assert reasons == {UNAVAILABLE if is_failing else BAD_LOGIN}
     assert most <= 20

@@ -45,12 +45,12 @@ impl Chain {
         listeners: Listeners,
         pool: Pool,
         metrics: Arc<Metrics>,
-        key_withdrawn: &Rc<Notify>,
+        keys_changed: &Rc<Notify>,
     ) -> Self {
         Self {
             primary: config.primary,
             certificate_tenant: config.certificate_tenant,
-            sources: Policy::of_sources(config, listeners.clone(), pool, metrics, key_withdrawn),
+            sources: Policy::of_sources(config, listeners.clone(), pool, metrics, keys_changed),
             listeners,
         }
     }
@@ -61,6 +61,11 @@ impl Chain {
 
     pub(super) fn policies(&self) -> impl Iterator<Item = &Rc<Policy>> {
         self.sources.iter().map(|(_, policy)| policy)
+    }
+
+    /// Whether no client at all can log in until an identity provider has answered.
+    pub(super) fn awaits_keys(&self) -> bool {
+        !self.listeners.has_open() && self.policies().all(|policy| policy.awaits_keys())
     }
 
     /// The next version, in which the source at `index` has an empty cache. `None` keeps a file as it is.

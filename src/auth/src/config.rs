@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The files that `auth.conf-path` and `auth.blacklist-path` name.
 
+mod usage;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_port::auth::LoginKey;
 use corqtt_settings::side_file::{self, Block, Comments, Field};
 use corqtt_settings::{
     AuthSettings, AuthSource, AuthWay, CertificateTenant, CertificateUser, ExtendedSettings,
@@ -20,6 +23,8 @@ use super::login_hook::LoginHook;
 use super::passwd::edit::Entries;
 use super::source::{self, Source};
 use super::{cache, one_line};
+
+pub(super) use usage::SourceUsage;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX_SECS: u64 = 600;
@@ -52,9 +57,9 @@ impl Config {
         let list = auth.blacklist_file.as_deref().map(List::read).transpose();
         let list = list.map_err(|error| one_line(&error));
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
-        for (name, of_source) in &settings.sources.sources {
+        for (index, (name, of_source)) in settings.sources.sources.iter().enumerate() {
             let file = SourceFile::read(of_source, settings.conf_dir.as_deref());
-            match file.and_then(|file| file.checked_issuer(of_source, has_several_token_sources(settings))) {
+            match file.and_then(|file| SourceUsage::new(settings, index).check(file, of_source)) {
                 Ok(file) if !file.checks_logins() && settings.sources.sources.len() > 1 => errors.push(format!(
                     "{}: auth-mode is 0 or absent, so this source would admit the clients of all others; set it to 1 or 2",
                     SourceFile::path(of_source).display()
@@ -126,14 +131,6 @@ impl Config {
         };
         format!("{place}, auth-mode {auth}, acl-mode {acl}{anonymous}")
     }
-}
-
-pub(super) fn has_several_token_sources(settings: &ExtendedSettings) -> bool {
-    let sources = settings.sources.sources.iter();
-    sources
-        .filter(|(_, each)| each.source == AuthSource::Jwt)
-        .count()
-        > 1
 }
 
 /// The folder for what authentication keeps across a restart.
@@ -241,23 +238,6 @@ impl SourceFile {
         Ok(file)
     }
 
-    /// Refuses a source that would make the tokens of other sources wait for its identity provider.
-    pub(super) fn checked_issuer(
-        self,
-        settings: &AuthSettings,
-        has_others: bool,
-    ) -> Result<Self, String> {
-        if has_others
-            && matches!(self.source.logins(), source::Logins::Token(jwt) if jwt.fetches_for_any_issuer())
-        {
-            return Err(format!(
-                "{}: jwks-url needs issuer, since the tokens of the other JWT sources would wait for this provider; set it to the tokens' claim iss",
-                Self::path(settings).display()
-            ));
-        }
-        Ok(self)
-    }
-
     pub(super) fn checks_logins(&self) -> bool {
         self.auth_mode != AuthWay::Anonymous
     }
@@ -315,7 +295,6 @@ impl SourceFile {
             AuthSource::Jwt => Box::new(source::Jwt::read(
                 root,
                 path,
-                auth_mode,
                 timeout,
                 &mut warnings,
                 &mut located,
@@ -351,6 +330,14 @@ impl SourceFile {
             compared: Value::Null,
             users_text: None,
         })
+    }
+}
+
+pub(super) const fn key_of(mode: AuthWay) -> LoginKey {
+    match mode {
+        AuthWay::Anonymous => LoginKey::None,
+        AuthWay::Username => LoginKey::Username,
+        AuthWay::ClientId => LoginKey::ClientId,
     }
 }
 

@@ -90,6 +90,11 @@ impl List {
         &self.warnings
     }
 
+    /// Whether an entry admits clients without a password.
+    pub(super) fn has_white_entry(&self) -> bool {
+        self.logins.iter().any(|entry| entry.allows)
+    }
+
     /// The entry that decides this client's login.
     pub(super) fn login(&self, client: &Identity) -> Option<&LoginEntry> {
         self.logins

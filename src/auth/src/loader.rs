@@ -15,7 +15,7 @@ use corqtt_settings::{AuthSettings, CertificateUser, ExtendedSettings};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
-use super::config::{SourceFile, has_several_token_sources};
+use super::config::{SourceFile, SourceUsage};
 use super::last_users::LastUsers;
 use super::list::List;
 use super::passwd::document::Document;
@@ -41,7 +41,7 @@ pub(super) struct Loader {
     conf_dir: Option<PathBuf>,
     /// The source's file had a non-zero `auth-mode` at start, so listeners may have left loopback.
     checks_logins: bool,
-    has_several_token_sources: bool,
+    usage: SourceUsage,
     commands: Sender<Command>,
     in_force: Mutex<InForce>,
     /// [`SourceFile::compared`] of the version in force. As `old_file`, it can be read during a reload.
@@ -94,7 +94,7 @@ impl Loader {
             settings: settings.sources.sources[index].1.clone(),
             conf_dir: settings.conf_dir.clone(),
             checks_logins: source.checks_logins(),
-            has_several_token_sources: has_several_token_sources(settings),
+            usage: SourceUsage::new(settings, index),
             commands,
             in_force: Mutex::new(InForce {
                 paths: source.paths.clone(),
@@ -320,7 +320,7 @@ impl Loader {
             return Err(format!("{} is empty", self.path().display()));
         }
         let source = SourceFile::read(&self.settings, self.conf_dir.as_deref())?;
-        let mut source = source.checked_issuer(&self.settings, self.has_several_token_sources)?;
+        let mut source = self.usage.check(source, &self.settings)?;
         if self.checks_logins && !source.checks_logins() {
             return Err(
                 "auth-mode would become 0, which admits everybody; that needs a restart".into(),

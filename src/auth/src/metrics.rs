@@ -40,6 +40,7 @@ pub struct Metrics {
     source_latency: Mutex<Histogram>,
     /// By source.
     stale_keys: Mutex<[Option<StaleKeys>; SOURCES_MAX]>,
+    pub(super) awaits_keys: AtomicBool,
 }
 
 impl Metrics {
@@ -82,6 +83,11 @@ impl Metrics {
         self.source_is_down
             .iter()
             .any(|is_down| is_down.load(Relaxed))
+    }
+
+    /// Whether every login needs a token, and the node has no key for any.
+    pub fn awaits_keys(&self) -> bool {
+        self.awaits_keys.load(Relaxed)
     }
 
     pub fn stale_keys(&self) -> Vec<StaleKeys> {

@@ -22,7 +22,7 @@ use corqtt_settings::{AuthWay, CertificateUser};
 use corqtt_topics::acl::{Acl, Names, Rules};
 use tokio::sync::Notify;
 
-use super::config::{Config, SourceFile};
+use super::config::{Config, SourceFile, key_of};
 use super::directory::{Directory, Purpose};
 use super::interner::Interner;
 use super::list::List;
@@ -75,13 +75,13 @@ impl Policy {
         listeners: Listeners,
         pool: Pool,
         metrics: Arc<Metrics>,
-        key_withdrawn: &Rc<Notify>,
+        keys_changed: &Rc<Notify>,
     ) -> Vec<(Rc<str>, Rc<Self>)> {
         let key_context = |(index, (name, _)): (usize, &(String, SourceFile))| KeyContext {
             index,
             file: config.state_dir.join(format!("token-keys-{name}.json")),
             metrics: metrics.clone(),
-            withdrawn: key_withdrawn.clone(),
+            changed: keys_changed.clone(),
         };
         let key_contexts = config.sources.iter().enumerate().map(key_context).collect();
         let common = Common {
@@ -206,14 +206,6 @@ impl Policy {
     fn login_key(&self, client: &Identity) -> LoginKey {
         let own = self.common.listeners.auth(client.listener);
         key_of(own.unwrap_or(self.file.auth_mode))
-    }
-}
-
-const fn key_of(mode: AuthWay) -> LoginKey {
-    match mode {
-        AuthWay::Anonymous => LoginKey::None,
-        AuthWay::Username => LoginKey::Username,
-        AuthWay::ClientId => LoginKey::ClientId,
     }
 }
 

@@ -123,7 +123,7 @@ impl Thread {
         Ok((Self { runtime, commands }, sender))
     }
 
-    /// Starts the thread and the pool.
+    /// Starts the thread and the pool. Returns once [`Metrics::awaits_keys`] is right.
     pub(super) fn start(
         self,
         config: Config,
@@ -134,17 +134,18 @@ impl Thread {
     ) -> io::Result<()> {
         let Self { runtime, commands } = self;
         let pool = Pool::start()?;
+        let (started, has_started) = mpsc::channel::<()>();
         let run = move || {
-            let key_withdrawn = Rc::new(Notify::new());
+            let keys_changed = Rc::new(Notify::new());
             let service = Rc::new(Service {
                 chain: RefCell::new(Rc::new(Chain::new(
                     config,
                     listeners,
                     pool,
                     metrics.clone(),
-                    &key_withdrawn,
+                    &keys_changed,
                 ))),
-                key_withdrawn,
+                keys_changed,
                 answers: RefCell::new(inboxes.iter().map(|_| Vec::new()).collect()),
                 has_answers: Notify::new(),
                 wills: Semaphore::new(WILLS_MAX),
@@ -152,10 +153,13 @@ impl Thread {
                 inboxes,
                 metrics,
             });
+            service.update_readiness();
+            drop(started);
             LocalSet::new().block_on(&runtime, service.run(commands));
             runtime.shutdown_background();
         };
         corqtt_port::threads::spawn("auth", run)?;
+        let _ = has_started.recv();
         Ok(())
     }
 }
@@ -166,8 +170,8 @@ struct Service {
     /// Per shard, the answers that wait for the next flush.
     answers: RefCell<Vec<Vec<Answer>>>,
     has_answers: Notify,
-    /// An identity provider has withdrawn a key, whose clients must go.
-    key_withdrawn: Rc<Notify>,
+    /// An identity provider has given its first set, or has withdrawn a key, whose clients must go.
+    keys_changed: Rc<Notify>,
     wills: Semaphore,
     cluster: ClusterView,
     inboxes: Vec<Sender<ToShard>>,
@@ -183,7 +187,10 @@ impl Service {
             tokio::select! {
                 biased;
                 _ = sweeps.tick() => self.sweep(),
-                () = self.key_withdrawn.notified() => self.recheck(),
+                () = self.keys_changed.notified() => {
+                    self.update_readiness();
+                    self.recheck();
+                }
                 () = self.has_answers.notified() => {}
                 () = commands.wait() => {}
             }
@@ -263,7 +270,13 @@ impl Service {
         self.chain
             .replace(Rc::new(self.chain().reloaded(index, source, list)));
         self.probe();
+        self.update_readiness();
         self.recheck();
+    }
+
+    fn update_readiness(&self) {
+        let awaits_keys = self.chain().awaits_keys();
+        self.metrics.awaits_keys.store(awaits_keys, Relaxed);
     }
 
     /// Has the shards renew all clients.

@@ -278,7 +278,7 @@ fn read_matching(root: &mut Block<'_>) -> Matching {
 
 /// What a valid JSON Web Token gives its client.
 pub(crate) struct Token {
-    /// Its own rules, and those of its roles.
+    /// Its own rules, without those of its roles.
     pub(crate) rules: Arc<Rules>,
     pub(crate) credential: Credential,
     pub(crate) expires_in: Duration,
@@ -291,8 +291,25 @@ pub(crate) struct Credential {
     /// The key that has signed it.
     pub(crate) key: Fingerprint,
     roles: Box<[String]>,
-    /// Its own rules. `None` without roles, when they are the client's.
-    own: Option<Arc<Rules>>,
+}
+
+/// Why a token was not admitted with a set of keys.
+pub(crate) enum Rejection {
+    /// None of these keys has signed it, but one of a newer set may have.
+    UnknownKey(Refusal),
+    Final(Refusal),
+}
+
+impl From<Refusal> for Rejection {
+    fn from(refusal: Refusal) -> Self {
+        Self::Final(refusal)
+    }
+}
+
+impl From<Rejection> for Refusal {
+    fn from((Rejection::UnknownKey(refusal) | Rejection::Final(refusal)): Rejection) -> Self {
+        refusal
+    }
 }
 
 /// What the keys of a token source need from the node.
@@ -303,6 +320,6 @@ pub(crate) struct KeyContext {
     /// Where a fetched set is stored.
     pub(crate) file: PathBuf,
     pub(crate) metrics: Arc<Metrics>,
-    /// Notified when a fetched set may lack the key of a connected client.
-    pub(crate) withdrawn: Rc<Notify>,
+    /// Notified when a fetched set is the first, or lacks a key of the one before.
+    pub(crate) changed: Rc<Notify>,
 }

@@ -19,6 +19,7 @@ pub(super) const HEALTH: &str = "/healthz";
 const SHUTTING_DOWN: &str = "the broker is shutting down; send new clients elsewhere";
 const AWAITS_STORE: &str =
     "it waits for the copies of its store, which /api/v1/cluster/stores lists";
+const AWAITS_KEYS: &str = "this node has no keys to verify tokens with; corqtt ctl status says if its identity provider fails";
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()
@@ -45,6 +46,9 @@ async fn ready(State(sources): Shared, RawQuery(query): RawQuery) -> Answer<Valu
         _ if sources.is_shutting_down() => Some(SHUTTING_DOWN.to_owned()),
         Phase::Serving if sources.cluster.as_ref().is_some_and(Proposer::is_drained) => {
             Some("this node is drained; POST /api/v1/node/NAME/undrain ends that".to_owned())
+        }
+        Phase::Serving if sources.auth.as_ref().is_some_and(|auth| auth.awaits_keys()) => {
+            Some(AWAITS_KEYS.to_owned())
         }
         Phase::Serving => None,
         Phase::Joining => {

@@ -74,6 +74,13 @@ impl Listeners {
         self.0.iter().any(is_open)
     }
 
+    /// Whether some listener allows everything.
+    pub(crate) fn has_open(&self) -> bool {
+        self.0
+            .iter()
+            .any(|own| own.auth == Some(AuthWay::Anonymous))
+    }
+
     /// Whether the listener allows everything.
     pub(crate) fn is_open(&self, listener: Option<u16>) -> bool {
         self.auth(listener) == Some(AuthWay::Anonymous)

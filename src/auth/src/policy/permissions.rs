@@ -31,7 +31,7 @@ impl Policy {
         {
             self.standing(client, login.key, login.proof, purpose, Refusal::revoked)
                 .await?;
-            return self.renew_token(jwt, client, held);
+            return self.renew_token(jwt, client, login.key, held);
         }
         let of_token = || held.map_or_else(no_rules, |acl| acl.source().clone());
         self.current_permissions(client, purpose, of_token).await

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_port::auth::{LoginKey, Permissions, Proof};
+use corqtt_settings::CertificateUser;
 use corqtt_topics::acl::{Acl, Rules};
 
 use super::{Client, Decision, Policy, in_tenant, name, new_grant};
@@ -21,26 +22,31 @@ impl Policy {
         key: LoginKey,
         token: &[u8],
     ) -> Result<Decision, Refusal> {
-        let keys = self.key_ring().keys_for(jwt, token).await?;
-        let (jwt, name, token) = (jwt.clone(), name(key, client).to_owned(), token.to_vec());
-        let (flow, needs_rules) = (Flow::new(&client.remote, &name), self.file.judges_rules());
-        let verify = move || jwt.verify(&keys, &name, &token, needs_rules);
-        let token = self.compute(flow, verify).await??;
+        let name = name(key, client);
+        let (flow, needs_rules) = (Flow::new(&client.remote, name), self.file.judges_rules());
+        let attempt = async |keys| {
+            let (jwt, name, token) = (jwt.clone(), name.to_owned(), token.to_vec());
+            let verify = move || jwt.verify(&keys, &name, &token, needs_rules);
+            self.compute(flow, verify).await?
+        };
+        let token = self.key_ring().verify(jwt, token, attempt).await?;
         // the shards may have rechecked their clients while the token waited for a thread
         if !self.key_ring().has(token.credential.key) {
             return Err(Refusal::login(WITHDRAWN));
         }
-        let permissions = self.signed_permissions(client, token.rules, token.credential.into());
+        let permissions =
+            self.signed_permissions(jwt, client, token.rules, token.credential.into());
         let mut grant = new_grant(key, Proof::Token, permissions);
         grant.expires_in = Some(token.expires_in);
         in_tenant(grant, token.tenant.as_deref())
     }
 
-    /// `held`: the rules that the client has now.
+    /// `key`: the name that the token has proved. `held`: the rules that the client has now.
     pub(super) fn renew_token(
         &self,
         jwt: &Jwt,
         client: &Client,
+        key: LoginKey,
         held: Option<&Arc<Acl>>,
     ) -> Result<Permissions, Refusal> {
         let credential = held.and_then(|acl| self.common.token_clients.borrow().credential(acl));
@@ -50,8 +56,22 @@ impl Policy {
         if self.key_ring().is_withdrawn(credential.key) {
             return Err(Refusal::revoked(WITHDRAWN));
         }
-        let rules = jwt.rules(&credential, held.source().clone());
-        Ok(self.signed_permissions(client, rules, credential))
+        // a reload may have changed auth-mode together with the roles
+        if jwt.unproved_rule(key).is_some() {
+            return Err(Refusal::revoked(
+                "the roles now use a name that its token has not proved",
+            ));
+        }
+        Ok(self.signed_permissions(jwt, client, held.source().clone(), credential))
+    }
+
+    /// Whether this source admits nobody without a token, and has no key for any.
+    pub(crate) fn awaits_keys(&self) -> bool {
+        let has_other_logins = !self.file.checks_logins()
+            || self.file.allows_anonymous
+            || self.common.certificate_user != CertificateUser::Off
+            || self.list.has_white_entry() && !self.tenant_needs_password();
+        !has_other_logins && self.key_ring.as_ref().is_some_and(KeyRing::is_empty)
     }
 
     /// Begins to fetch the source's keys, if they are a provider's.
@@ -62,12 +82,14 @@ impl Policy {
     /// Even a client that may do everything gets rules, since only they lead back to its credential.
     fn signed_permissions(
         &self,
+        jwt: &Jwt,
         client: &Client,
         rules: Arc<Rules>,
         credential: Arc<Credential>,
     ) -> Permissions {
         let rules = self.common.rules.borrow_mut().intern(rules);
-        let acl = Acl::new(self.token_layers(client), rules);
+        let acl =
+            Acl::new(self.token_layers(client), rules).with_roles(jwt.role_rules(&credential));
         let acl = self
             .common
             .token_clients

@@ -10,14 +10,13 @@ mod key_ring;
 mod keys;
 mod provider;
 mod roles;
-mod rule_sum;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corqtt_codec::namespace;
-use corqtt_settings::AuthWay;
+use corqtt_port::auth::LoginKey;
 use corqtt_settings::side_file::{Block, Field};
 use corqtt_topics::acl::{Matching, Rules};
 use jsonwebtoken::errors::ErrorKind;
@@ -29,12 +28,16 @@ pub(crate) use self::key_ring::KeyRing;
 use self::keys::{Key, KeySet};
 use self::provider::Provider;
 use self::roles::Roles;
-use super::{Credential, Logins, Source, Token, no_rules, read_matching, tenant_in, text_or};
+use super::{
+    Credential, Logins, Rejection, Source, Token, no_rules, read_matching, tenant_in, text_or,
+};
 use crate::fingerprint::Fingerprint;
 use crate::refusal::Refusal;
 
 /// Keeps a far `exp` within the range of the shard's timers.
 const LIFETIME_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// How far the issuer's clock may be ahead before `nbf` refuses its fresh tokens.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(30);
 
 /// Cheap to clone, for the pool.
 #[derive(Clone)]
@@ -64,7 +67,6 @@ impl Jwt {
     pub(crate) fn read(
         root: &mut Block<'_>,
         file: &Path,
-        auth_mode: AuthWay,
         timeout: Duration,
         warnings: &mut Vec<String>,
         located: &mut Vec<String>,
@@ -94,11 +96,6 @@ impl Jwt {
         }
         let matching = read_matching(root);
         let roles = Roles::read(root, file, matching, located);
-        warnings.extend(
-            roles
-                .as_ref()
-                .and_then(|roles| roles.unproved_name(auth_mode)),
-        );
         Some(Self(Arc::new(Terms {
             audiences,
             audience_claim: text_or(root, "audience-claim", "aud"),
@@ -135,12 +132,28 @@ impl Jwt {
         name: &str,
         token: &[u8],
         needs_rules: bool,
+    ) -> Result<Token, Rejection> {
+        let terms = &*self.0;
+        let (claims, key) = terms.claims(keys, token).map_err(|error| {
+            let refusal = Refusal::login(terms.cause(&error));
+            match is_key_mismatch(&error) {
+                true => Rejection::UnknownKey(refusal),
+                false => Rejection::Final(refusal),
+            }
+        })?;
+        Ok(self.judge_claims(&claims, key, name, needs_rules)?)
+    }
+
+    /// Judges the claims that `key` has signed.
+    fn judge_claims(
+        &self,
+        claims: &Claims,
+        key: Fingerprint,
+        name: &str,
+        needs_rules: bool,
     ) -> Result<Token, Refusal> {
         let terms = &*self.0;
-        let (claims, key) = terms
-            .claims(keys, token)
-            .map_err(|error| Refusal::login(terms.cause(&error)))?;
-        terms.check_audience(&claims).map_err(Refusal::login)?;
+        terms.check_audience(claims).map_err(Refusal::login)?;
         let is_own = match claims.read::<Value>(&terms.user_claim) {
             Ok(Some(Value::String(user))) => user == name,
             // issuers whose users have numeric ids often leave them unquoted
@@ -154,9 +167,9 @@ impl Jwt {
             )));
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let expires_in = lifetime(&claims, now.unwrap_or_default()).map_err(Refusal::login)?;
-        let tenant = terms.tenant(&claims)?;
-        let (own, roles) = match terms.rules_and_roles(&claims) {
+        let expires_in = lifetime(claims, now.unwrap_or_default()).map_err(Refusal::login)?;
+        let tenant = terms.tenant(claims)?;
+        let (own, roles) = match terms.rules_and_roles(claims, tenant.as_deref()) {
             Err(_) if !needs_rules => (no_rules(), Box::default()),
             read => read?,
         };
@@ -165,28 +178,25 @@ impl Jwt {
             && roles.is_empty()
             && own.rules().is_empty()
         {
-            of_file.report_unknown(name, &claims);
+            of_file.report_unknown(name, claims);
         }
-        let credential = Credential {
-            key,
-            own: (!roles.is_empty()).then(|| own.clone()),
-            roles,
-        };
         Ok(Token {
             tenant,
-            rules: self.rules(&credential, own),
-            credential,
+            rules: own,
+            credential: Credential { key, roles },
             expires_in,
         })
     }
 
-    /// The rules of a token by the current roles. `held` are those that its client has.
-    pub(crate) fn rules(&self, credential: &Credential, held: Arc<Rules>) -> Arc<Rules> {
-        match (&credential.own, &self.0.roles) {
-            (None, _) => held,
-            (Some(own), None) => own.clone(),
-            (Some(own), Some(roles)) => roles.join(own, &credential.roles, self.0.matching),
-        }
+    /// The current rules of each of a token's roles.
+    pub(crate) fn role_rules(&self, credential: &Credential) -> Vec<Arc<Rules>> {
+        let roles = self.0.roles.as_ref();
+        roles.map_or_else(Vec::new, |roles| roles.rules_of(&credential.roles))
+    }
+
+    /// Why the roles must not be given to a client whose token proves only `key`, if they must not.
+    pub(crate) fn unproved_rule(&self, key: LoginKey) -> Option<&str> {
+        self.0.roles.as_ref()?.unproved_rule(key)
     }
 
     /// Refuses a token that does not even claim to be of this issuer. Nothing is verified.
@@ -242,8 +252,8 @@ fn lifetime(claims: &Claims, now: Duration) -> Result<Duration, String> {
     if left_secs <= 0.0 {
         return Err("the token has expired".to_owned());
     }
-    // in whole seconds, as most issuers write it: the clock of the others may be a few milliseconds ahead
-    if let Some(begins) = time("nbf")?.filter(|begins| begins.floor() > now_secs) {
+    let latest_begin = (now + CLOCK_SKEW_MAX).as_secs_f64();
+    if let Some(begins) = time("nbf")?.filter(|begins| *begins > latest_begin) {
         return Err(format!(
             "the token is not valid yet: nbf is {:.1} s ahead of the broker's clock",
             begins - now_secs
@@ -253,8 +263,21 @@ fn lifetime(claims: &Claims, now: Duration) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(left_secs))
 }
 
-/// Providers put a user's organizations into a list, even if there is only one.
+/// Whether a key was tried that has not signed the token.
+const fn is_key_mismatch(error: &ErrorKind) -> bool {
+    matches!(
+        error,
+        ErrorKind::InvalidAlgorithm | ErrorKind::InvalidEcdsaKey | ErrorKind::InvalidSignature
+    )
+}
+
+/// Providers put a user's organizations into a list or an object, even if there is only one.
 fn claimed_tenant(claim: &Value) -> Option<String> {
+    if let Ok([first, others @ ..]) = claims::named(claim).as_deref()
+        && others.iter().all(|other| other.name == first.name)
+    {
+        return Some(first.name.to_owned());
+    }
     match claim.as_array().map(Vec::as_slice) {
         Some([only]) if !only.is_null() => tenant_in(only),
         _ => tenant_in(claim),
@@ -285,14 +308,7 @@ impl Terms {
             match jsonwebtoken::decode(token, &key.key, &validation) {
                 Ok(token) => return Ok((token.claims, key.fingerprint)),
                 // the error of the key that signed it says the most
-                Err(error)
-                    if matches!(
-                        failure,
-                        ErrorKind::InvalidAlgorithm | ErrorKind::InvalidSignature
-                    ) =>
-                {
-                    failure = error.into_kind()
-                }
+                Err(error) if is_key_mismatch(&failure) => failure = error.into_kind(),
                 Err(_) => {}
             }
         }
@@ -304,7 +320,7 @@ impl Terms {
             return Ok(());
         }
         let claim = &self.audience_claim;
-        match claims.names(claim).ok().filter(|names| !names.is_empty()) {
+        match claims.texts(claim).ok().filter(|names| !names.is_empty()) {
             Some(names) if names.iter().any(|name| self.audiences.contains(name)) => Ok(()),
             Some(names) => Err(format!(
                 "the token has another audience: its claim {claim} is {:.200}",
@@ -321,11 +337,18 @@ impl Terms {
         let tenant = claims.read::<Value>(claim);
         match tenant.map(|value| value.as_ref().and_then(claimed_tenant)) {
             Ok(tenant) if tenant.as_deref().is_none_or(namespace::is_name) => Ok(tenant),
-            _ => Err(unreadable(claim, "a tenant's name, or a list of one")),
+            _ => Err(unreadable(
+                claim,
+                "a tenant's name, or a list or object with one name",
+            )),
         }
     }
 
-    fn rules_and_roles(&self, claims: &Claims) -> Result<(Arc<Rules>, Box<[String]>), Refusal> {
+    fn rules_and_roles(
+        &self,
+        claims: &Claims,
+        tenant: Option<&str>,
+    ) -> Result<(Arc<Rules>, Box<[String]>), Refusal> {
         let rules = claims.rules(&self.acl_claim, self.matching);
         let rules = rules.map_err(|Unreadable| {
             unreadable(
@@ -335,8 +358,13 @@ impl Terms {
         })?;
         let roles = match &self.roles {
             Some(roles) => {
-                let refusal = |Unreadable| unreadable(&roles.claim, "a text, or a list of texts");
-                roles.known(roles.claimed(claims).map_err(refusal)?)
+                let refusal = |Unreadable| {
+                    unreadable(
+                        &roles.claim,
+                        "a text, a list of texts, or an object from name to object",
+                    )
+                };
+                roles.known(roles.claimed(claims, tenant).map_err(refusal)?)
             }
             None => Box::default(),
         };
@@ -349,7 +377,9 @@ impl Terms {
             ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => {
                 return missing(claim);
             }
-            ErrorKind::InvalidAlgorithm => "no key fits the token's algorithm and key id",
+            ErrorKind::InvalidAlgorithm | ErrorKind::InvalidEcdsaKey => {
+                "no key fits the token's algorithm and key id"
+            }
             ErrorKind::InvalidSignature => "the token's signature is wrong",
             ErrorKind::InvalidIssuer => {
                 let issuer =

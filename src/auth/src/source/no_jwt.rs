@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use corqtt_port::auth::LoginKey;
 use corqtt_topics::acl::Rules;
 
-use super::{Credential, KeyContext, Token};
+use super::{Credential, KeyContext, Rejection, Token};
 use crate::fingerprint::Fingerprint;
 use crate::refusal::Refusal;
 
@@ -31,11 +32,15 @@ impl Jwt {
         _name: &str,
         _token: &[u8],
         _needs_rules: bool,
-    ) -> Result<Token, Refusal> {
+    ) -> Result<Token, Rejection> {
         match *self {}
     }
 
-    pub(crate) fn rules(&self, _credential: &Credential, _held: Arc<Rules>) -> Arc<Rules> {
+    pub(crate) const fn unproved_rule(&self, _key: LoginKey) -> Option<&str> {
+        match *self {}
+    }
+
+    pub(crate) const fn role_rules(&self, _credential: &Credential) -> Vec<Arc<Rules>> {
         match *self {}
     }
 }
@@ -53,7 +58,16 @@ impl KeyRing {
         match *self {}
     }
 
-    pub(crate) async fn keys_for(&self, _jwt: &Jwt, _token: &[u8]) -> Result<KeySet, Refusal> {
+    pub(crate) async fn verify(
+        &self,
+        _jwt: &Jwt,
+        _token: &[u8],
+        _attempt: impl AsyncFn(KeySet) -> Result<Token, Rejection>,
+    ) -> Result<Token, Refusal> {
+        match *self {}
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
         match *self {}
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use corqtt_topics::acl::{Matching, Rules};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 
 use crate::source::stored_rules::Json;
 
@@ -51,13 +51,46 @@ impl Claims {
     }
 
     /// A list of texts, or one text.
-    pub(super) fn names(&self, path: &str) -> Result<Vec<String>, Unreadable> {
+    pub(super) fn texts(&self, path: &str) -> Result<Vec<String>, Unreadable> {
         Ok(match self.read::<Value>(path)? {
             None => Vec::new(),
             Some(Value::String(name)) => vec![name],
             Some(list) => serde_json::from_value(list).map_err(|_| Unreadable)?,
         })
     }
+}
+
+/// A role, group or organization in a claim.
+pub(super) struct Named<'a> {
+    pub(super) name: &'a str,
+    /// What the provider says about it, if the claim is an object.
+    pub(super) details: Option<&'a Map<String, Value>>,
+}
+
+/// Reads a text, an object from name to details, or a list of these. Details must be objects, so that `{"admin": false}` gives
+/// no role.
+pub(super) fn named(claim: &Value) -> Result<Vec<Named<'_>>, Unreadable> {
+    let items = match claim {
+        Value::Array(items) => items.as_slice(),
+        only => std::slice::from_ref(only),
+    };
+    let mut found = Vec::new();
+    for item in items {
+        match item {
+            Value::String(name) => found.push(Named {
+                name,
+                details: None,
+            }),
+            Value::Object(members) => {
+                for (name, details) in members {
+                    let details = Some(details.as_object().ok_or(Unreadable)?);
+                    found.push(Named { name, details });
+                }
+            }
+            _ => return Err(Unreadable),
+        }
+    }
+    Ok(found)
 }
 
 fn parse<T: DeserializeOwned>(json: &str) -> Result<Option<T>, Unreadable> {

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use corqtt_platform::blocking::blocking;
 use serde_json::Value;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::task::{AbortHandle, spawn_local};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::key_file;
 use super::keys::KeySet;
@@ -116,42 +116,27 @@ impl Follower {
         *self.ended.borrow() > 0
     }
 
-    /// Waits until the set has a key for `id`, or a fetch that begins from now on has not brought one.
+    /// Gives a login with an unknown key a place among those that wait for a fetch.
     ///
     /// # Errors
-    /// That fetch has failed, so nobody knows whether the key exists, or too many logins wait.
-    pub(super) async fn await_key(
-        &self,
-        id: Option<&str>,
-        token_bytes: usize,
-    ) -> Result<KeySet, Refusal> {
+    /// Too many logins wait.
+    pub(super) fn waiter(&self, token_bytes: usize) -> Result<Waiter<'_>, Refusal> {
         let weight = u32::try_from(1 + token_bytes / BYTES_PER_WEIGHT).unwrap_or(u32::MAX);
-        let _permit = self.waiting.try_acquire_many(weight).map_err(|_| {
-            Refusal::busy("too many tokens with unknown key ids wait for the identity provider")
+        let permit = self.waiting.try_acquire_many(weight).map_err(|_| {
+            Refusal::busy("too many tokens with unknown keys wait for the identity provider")
         })?;
-        let has_key = || self.keys.borrow().0.iter().any(|key| key.fits(id));
-        let (number, mut ended) = (self.want_fetch(), self.ended.subscribe());
-        // a fetch may be under way, then the rate may hold the next one up
-        let limit = 2 * (self.provider.borrow().timeout + REQUEST_INTERVAL);
-        let waiting = ended.wait_for(|ended| *ended >= number || has_key());
-        let is_in_time = timeout(limit, waiting).await.is_ok();
-        match &*self.failure.borrow() {
-            _ if has_key() => Ok(self.keys()),
-            None if is_in_time => Ok(self.keys()),
-            None => Err(Refusal::unavailable(
-                "the token's key was not fetched in time",
-            )),
-            Some(failure) => Err(Refusal::unavailable(format!(
-                "the token's key is unknown, and the key set cannot be fetched: {failure}"
-            ))),
-        }
+        Ok(Waiter {
+            follower: self,
+            fetch: self.begun.get() + 1,
+            // a fetch may be under way, then the rate may hold the next one up
+            deadline: Instant::now() + 2 * (self.provider.borrow().timeout + REQUEST_INTERVAL),
+            _permit: permit,
+        })
     }
 
-    /// Returns the number of the next fetch.
-    fn want_fetch(&self) -> u64 {
+    fn want_fetch(&self) {
         self.wanted.set(self.begun.get() + 1);
         self.wake.notify_one();
-        self.wanted.get()
     }
 
     async fn run(self: Rc<Self>) {
@@ -200,7 +185,7 @@ impl Follower {
         log::info!(url = url, keys = keys.0.len(), withdrawn = withdrawn; "fetched a new key set");
         // the first set of a new URL judges the clients from before the reload
         if withdrawn > 0 || before.0.is_empty() {
-            self.context.withdrawn.notify_one();
+            self.context.changed.notify_one();
         }
         Ok(())
     }
@@ -240,6 +225,50 @@ impl Follower {
             Err(error) => {
                 log::warn!(file:% = self.context.file.display(), error:% = error; "cannot store the key set, so a restart during the identity provider's outage would refuse all tokens");
             }
+        }
+    }
+}
+
+/// A login whose key is unknown.
+pub(super) struct Waiter<'a> {
+    follower: &'a Follower,
+    /// The number of the first fetch that begins after the login. An earlier one may lack a key that is new.
+    fetch: u64,
+    deadline: Instant,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl Waiter<'_> {
+    /// Waits for another set than `tried`. `None`: this login's fetch has brought none.
+    ///
+    /// # Errors
+    /// That fetch has failed or is late, so nobody knows whether the key exists.
+    pub(super) async fn set_after(&self, tried: &KeySet) -> Result<Option<KeySet>, Refusal> {
+        let follower = self.follower;
+        let mut ended = follower.ended.subscribe();
+        let is_in_time = loop {
+            let (keys, count) = (follower.keys(), *ended.borrow_and_update());
+            if !keys.is_same(tried) {
+                return Ok(Some(keys));
+            } else if count >= self.fetch {
+                break true;
+            }
+            // a fetch that is under way may bring the key, and save the next one
+            if count == follower.begun.get() {
+                follower.want_fetch();
+            }
+            if timeout_at(self.deadline, ended.changed()).await.is_err() {
+                break false;
+            }
+        };
+        match &*follower.failure.borrow() {
+            None if is_in_time => Ok(None),
+            None => Err(Refusal::unavailable(
+                "the token's key was not fetched in time",
+            )),
+            Some(failure) => Err(Refusal::unavailable(format!(
+                "the token's key is unknown, and the key set cannot be fetched: {failure}"
+            ))),
         }
     }
 }

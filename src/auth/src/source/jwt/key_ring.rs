@@ -3,12 +3,14 @@
 
 use std::rc::Rc;
 
+use jsonwebtoken::AlgorithmFamily;
+
 use super::follower::Follower;
 use super::keys::KeySet;
 use super::{Jwt, KeyOrigin, key_file};
 use crate::fingerprint::Fingerprint;
 use crate::refusal::Refusal;
-use crate::source::KeyContext;
+use crate::source::{KeyContext, Rejection, Token};
 
 pub(crate) struct KeyRing(Keys);
 
@@ -44,26 +46,42 @@ impl KeyRing {
         }
     }
 
-    /// The keys to verify `token` with. For an unknown key id, waits for the provider.
-    pub(crate) async fn keys_for(&self, jwt: &Jwt, token: &[u8]) -> Result<KeySet, Refusal> {
+    /// Has `attempt` verify `token` with the keys in force. If none of them has signed it, waits for the provider's next set,
+    /// since a new key may have the id of an old one, or none.
+    pub(crate) async fn verify(
+        &self,
+        jwt: &Jwt,
+        token: &[u8],
+        attempt: impl AsyncFn(KeySet) -> Result<Token, Rejection>,
+    ) -> Result<Token, Refusal> {
         let follower = match &self.0 {
-            Keys::Fixed(keys) => return Ok(keys.clone()),
+            Keys::Fixed(keys) => return Ok(attempt(keys.clone()).await?),
             Keys::Fetched(follower) => follower,
         };
         // a token that is for the next source must not wait here
         if !follower.has_fetched() {
             jwt.check_claimed_issuer(token)?;
         }
-        let keys = follower.confirmed_keys().await;
-        let Ok(header) = jsonwebtoken::decode_header(token) else {
-            return Ok(keys);
+        let mut keys = follower.confirmed_keys().await;
+        let mut refusal = match attempt(keys.clone()).await {
+            Err(Rejection::UnknownKey(refusal)) if has_public_key(token) => refusal,
+            verified => return Ok(verified?),
         };
-        let id = header.kid.as_deref();
-        if keys.0.iter().any(|key| key.fits(id)) {
-            return Ok(keys);
-        }
         jwt.check_claimed_issuer(token)?;
-        Box::pin(follower.await_key(id, token.len())).await
+        let waiter = follower.waiter(token.len())?;
+        while let Some(newer) = waiter.set_after(&keys).await? {
+            keys = newer;
+            refusal = match attempt(keys.clone()).await {
+                Err(Rejection::UnknownKey(refusal)) => refusal,
+                verified => return Ok(verified?),
+            };
+        }
+        Err(refusal)
+    }
+
+    /// Whether no set has come from the provider yet, or from the disk.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(&self.0, Keys::Fetched(follower) if follower.keys().0.is_empty())
     }
 
     /// Whether this key is in force.
@@ -76,7 +94,12 @@ impl KeyRing {
 
     /// Whether the clients of this key must go. After a reload that has named another URL, only a good set from there can tell.
     pub(crate) fn is_withdrawn(&self, key: Fingerprint) -> bool {
-        let is_unknown = matches!(&self.0, Keys::Fetched(follower) if follower.keys().0.is_empty());
-        !is_unknown && !self.has(key)
+        !self.is_empty() && !self.has(key)
     }
+}
+
+/// No fetch helps a token that is signed with a secret.
+fn has_public_key(token: &[u8]) -> bool {
+    jsonwebtoken::decode_header(token)
+        .is_ok_and(|header| header.alg.family() != AlgorithmFamily::Hmac)
 }

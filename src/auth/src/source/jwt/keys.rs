@@ -54,6 +54,11 @@ impl KeySet {
         self.0.iter().any(|own| own.fingerprint == key)
     }
 
+    /// Whether both are clones of one set.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     /// Reads a set that a provider has published. A secret in it would be known to everybody, so it is left out.
     pub(super) fn published(set: &Value, warnings: &mut Vec<String>) -> anyhow::Result<Self> {
         let mut keys = signing_keys(set, "the key set", warnings);

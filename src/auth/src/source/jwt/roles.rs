@@ -6,22 +6,27 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use corqtt_port::auth::LoginKey;
 use corqtt_port::locks::lock;
-use corqtt_settings::AuthWay;
 use corqtt_settings::side_file::Block;
-use corqtt_topics::acl::{Matching, Rules};
+use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
+use serde_json::Value;
 
-use super::claims::{Claims, Unreadable};
-use super::rule_sum;
+use super::claims::{self, Claims, Named, Unreadable};
 use crate::file_rules::{Warnings, read_rules};
 
 /// Claims whose text is a list with spaces between its names (RFC 8693, section 4.2). Elsewhere a space is part of a name.
 const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
+/// Under each role, these claims map the id of each organization that has granted it to that organization's domain.
+const ZITADEL_CLAIMS: &str = "urn:zitadel:";
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Roles {
     pub(super) claim: String,
     rules: HashMap<String, Arc<Rules>>,
+    /// The problem with these rules for logins by user name, and for logins by client id.
+    trusts_client_id: Option<String>,
+    trusts_username: Option<String>,
     /// When a token without rules was last logged.
     reported: Mutex<Option<Instant>>,
 }
@@ -41,43 +46,59 @@ impl Roles {
             claim
         };
         let mut warnings = Warnings::default();
-        let roles = roles.entries().into_iter();
-        let rules = roles.map(|(name, rules)| (name, read_rules(rules, file, &mut warnings)));
-        let rules = rules.map(|(name, rules)| (name, Arc::new(Rules::new(rules, matching))));
-        let rules = rules.collect();
+        let mut rules = HashMap::new();
+        for (name, field) in roles.entries() {
+            let line = field.line();
+            let of_role = read_rules(field, file, &mut warnings);
+            let denies = |rule: &Rule| rule.permission() == Permission::Deny;
+            if !of_role.is_empty() && of_role.iter().all(denies) {
+                let text = format_args!(
+                    "the role {name} has only deny rules, and takes nothing from other roles; put them into those roles, or into the black and white list"
+                );
+                warnings.add(file, line, text);
+            }
+            rules.insert(name, Arc::new(Rules::new(of_role, matching)));
+        }
         located.extend(warnings.into_lines());
-        let claim = claim.text()?;
         Some(Self {
-            claim,
+            claim: claim.text()?,
+            trusts_client_id: find_unproved(&rules, "%u", "%c"),
+            trusts_username: find_unproved(&rules, "%c", "%u"),
             rules,
             reported: Mutex::default(),
         })
     }
 
-    /// A warning if a rule depends only on the name that a token does not prove.
-    pub(super) fn unproved_name(&self, auth_mode: AuthWay) -> Option<String> {
-        let (proved, chosen) = match auth_mode {
-            AuthWay::Username => ("%u", "%c"),
-            AuthWay::ClientId => ("%c", "%u"),
-            AuthWay::Anonymous => return None,
-        };
-        let rules = self.rules.values().flat_map(|rules| rules.rules());
-        let unproved =
-            rules.filter(|rule| rule.filter().contains(chosen) && !rule.filter().contains(proved));
-        let filter = unproved.min()?.filter();
-        Some(format!(
-            "a role has the rule {filter}, but with this auth-mode a client chooses {chosen} freely; use {proved}, which its token proves"
-        ))
+    /// Describes a rule that depends only on the name that a token for `key` does not prove.
+    pub(super) fn unproved_rule(&self, key: LoginKey) -> Option<&str> {
+        match key {
+            LoginKey::Username => self.trusts_client_id.as_deref(),
+            LoginKey::ClientId => self.trusts_username.as_deref(),
+            LoginKey::None => None,
+        }
     }
 
-    /// All roles that a token names.
-    pub(super) fn claimed(&self, claims: &Claims) -> Result<Vec<String>, Unreadable> {
-        let names = claims.names(&self.claim)?;
-        if !SCOPE_CLAIMS.contains(&self.claim.as_str()) {
-            return Ok(names);
+    /// The roles that a token names. With its `tenant`, only those that no other organization has granted.
+    pub(super) fn claimed(
+        &self,
+        claims: &Claims,
+        tenant: Option<&str>,
+    ) -> Result<Vec<String>, Unreadable> {
+        let Some(claim) = claims.read::<Value>(&self.claim)? else {
+            return Ok(Vec::new());
+        };
+        let mut roles = claims::named(&claim)?;
+        if let Some(tenant) = tenant.filter(|_| self.claim.starts_with(ZITADEL_CLAIMS)) {
+            roles.retain(|role| is_granted_by(role, tenant));
         }
-        let scopes = names.iter().flat_map(|text| text.split_ascii_whitespace());
-        Ok(scopes.map(str::to_owned).collect())
+        let names = roles.iter().map(|role| role.name);
+        Ok(match SCOPE_CLAIMS.contains(&self.claim.as_str()) {
+            true => names
+                .flat_map(str::split_ascii_whitespace)
+                .map(str::to_owned)
+                .collect(),
+            false => names.map(str::to_owned).collect(),
+        })
     }
 
     /// Those of a token's roles that have rules, sorted. The others would only keep equal clients from sharing their rules.
@@ -88,19 +109,10 @@ impl Roles {
         names.into()
     }
 
-    /// A token's `own` rules together with those of its roles.
-    pub(super) fn join(
-        &self,
-        own: &Arc<Rules>,
-        names: &[String],
-        matching: Matching,
-    ) -> Arc<Rules> {
-        let of_roles = names.iter().filter_map(|name| self.rules.get(name));
-        let sets = Vec::from_iter(of_roles.chain([own]).filter(|set| !set.rules().is_empty()));
-        match sets[..] {
-            [only] => only.clone(),
-            _ => Arc::new(rule_sum::add(&sets, matching)),
-        }
+    /// The rules of those of these roles that still exist.
+    pub(super) fn rules_of(&self, names: &[String]) -> Vec<Arc<Rules>> {
+        let rules = names.iter().filter_map(|name| self.rules.get(name));
+        rules.cloned().collect()
     }
 
     /// Logs, at a bounded rate, why the roles in a verified token give it no rule.
@@ -113,13 +125,37 @@ impl Roles {
         drop(reported);
         let (claim, names) = (
             self.claim.as_str(),
-            self.claimed(claims).unwrap_or_default(),
+            self.claimed(claims, None).unwrap_or_default(),
         );
         if names.is_empty() {
             log::warn!(user = user, claim = claim; "a token has no rules, since it has no roles in this claim; check roles-claim");
+        } else if names.iter().any(|name| self.rules.contains_key(name)) {
+            log::warn!(user = user, claim = claim; "a token has no rules, since its roles were granted by another organization than its tenant; tenant-claim must hold the organization's id or domain");
         } else {
             let names = format!("{:.400}", names.join(", "));
             log::warn!(user = user, claim = claim, roles = names.as_str(); "a token has no rules, since none of its roles is under roles in the source's file");
         }
     }
+}
+
+fn is_granted_by(role: &Named<'_>, organization: &str) -> bool {
+    let mut grants = role.details.into_iter().flatten();
+    grants.any(|(id, domain)| id == organization || domain == organization)
+}
+
+/// Describes the first rule that has the placeholder `chosen` without `proved`. A client could steer it to the topics of any other.
+fn find_unproved(
+    roles: &HashMap<String, Arc<Rules>>,
+    proved: &str,
+    chosen: &str,
+) -> Option<String> {
+    let filters = roles
+        .iter()
+        .flat_map(|(role, rules)| rules.rules().iter().map(move |rule| (role, rule.filter())));
+    let unproved =
+        filters.filter(|(_, filter)| filter.contains(chosen) && !filter.contains(proved));
+    let (role, filter) = unproved.min()?;
+    Some(format!(
+        "the role {role} has the rule {filter}, but a client chooses {chosen} freely, since auth-mode or a listener's auth has its token prove {proved}; write {proved}, or + for any name"
+    ))
 }

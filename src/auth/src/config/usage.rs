@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The checks of a token source that need the broker's settings beside the source's own file.
+
+use corqtt_settings::{AuthSettings, AuthSource, AuthWay, ExtendedSettings, ListenerSettings};
+
+use super::{SourceFile, key_of};
+use crate::source::Logins;
+
+/// How the broker's settings use one source.
+pub(crate) struct SourceUsage {
+    has_several_token_sources: bool,
+    /// The `auth` of each listener that asks the source. `None`: the source's `auth-mode` applies.
+    ways: Vec<Option<AuthWay>>,
+    /// One of those listeners neither names a tenant nor requires one.
+    admits_without_tenant: bool,
+}
+
+impl SourceUsage {
+    /// `index` is the source's place among all sources.
+    pub(crate) fn new(settings: &ExtendedSettings, index: usize) -> Self {
+        let all = &settings.sources;
+        let asks = |listener: &&ListenerSettings| {
+            let own = all.of_listeners.get(&listener.id);
+            listener.auth.unwrap_or(settings.auth.way) != AuthWay::Anonymous
+                && own.is_none_or(|own| own.contains(&index))
+        };
+        let asking = || settings.listeners.iter().filter(asks);
+        let kinds = all.sources.iter().map(|(_, each)| each.source);
+        Self {
+            has_several_token_sources: kinds.filter(|kind| *kind == AuthSource::Jwt).count() > 1,
+            ways: asking().map(|listener| listener.auth).collect(),
+            admits_without_tenant: asking().any(|ListenerSettings { id, .. }| {
+                !all.tenants.contains_key(id) && !all.requiring_tenant.contains(id)
+            }),
+        }
+    }
+
+    /// Returns `file` with the warnings about this usage, or why it cannot be used so.
+    pub(crate) fn check(
+        &self,
+        mut file: SourceFile,
+        settings: &AuthSettings,
+    ) -> Result<SourceFile, String> {
+        let Logins::Token(jwt) = file.source.logins() else {
+            return Ok(file);
+        };
+        let path = SourceFile::path(settings).display();
+        if self.has_several_token_sources && jwt.fetches_for_any_issuer() {
+            return Err(format!(
+                "{path}: jwks-url needs issuer, since the tokens of the other JWT sources would wait for this provider; set it to the tokens' claim iss"
+            ));
+        }
+        // where logins are not checked, a token proves the key of its rules
+        let of_file = match file.auth_mode {
+            AuthWay::Anonymous => file.acl_mode,
+            mode => mode,
+        };
+        let mut keys = self.ways.iter().map(|way| key_of(way.unwrap_or(of_file)));
+        if let Some(problem) = keys.find_map(|key| jwt.unproved_rule(key)) {
+            return Err(format!("{path}: {problem}"));
+        }
+        if jwt.has_tenants() && !file.requires_tenant && self.admits_without_tenant {
+            file.warnings.push(format!(
+                "{path}: tenant-claim is set without require-tenant, so a token that lacks the claim logs in outside all tenants; set require-tenant: true"
+            ));
+        }
+        Ok(file)
+    }
+}
