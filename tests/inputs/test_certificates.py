@@ -13,10 +13,11 @@ import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from harness import DEADLINE, V5
+from harness import DEADLINE, V5, Deadline
 from harness.certificates import Authority
 from harness.ctl import Ctl
 from harness.login import initial_password_file
+from harness.ports import free_ports
 from harness.transport import listener
 from harness.wire import Wire
 from inputs.process import check
@@ -63,6 +64,13 @@ def version_1(folder, name):
 def serve(spawn, authority, **more):
     files = {"server-cert": str(authority.file("server.pem")), "server-key": str(authority.file("server.key")), **more}
     return spawn(listeners=[("tls", {"kind": "tls", "address": "127.0.0.1:0", "tls": files})], level="info")
+
+
+def logged_in(broker, folder):
+    ctl = Ctl(folder)
+    passwords = f"{initial_password_file(broker).read_text().strip()}\nthe operator's own password\n"
+    ctl.run("login", "--url=http://{}:{}".format(*broker.http), stdin=passwords)
+    return ctl
 
 
 def shake_hands(broker, context):
@@ -198,8 +206,26 @@ def test_expiry_is_warned_of_and_has_a_metric(tmp_path, spawn, authority, age_da
     expiry = x509.load_pem_x509_certificate(path.read_bytes()).not_valid_after_utc.timestamp()
     assert broker.metric("corqtt_certificate_expiry_timestamp_seconds", file=path) == expiry
     assert (broker.metric("corqtt_certificate_renewal_timestamp_seconds", file=path) < time.time()) == bool(warning)
-    ctl = Ctl(tmp_path)
-    passwords = f"{initial_password_file(broker).read_text().strip()}\nthe operator's own password\n"
-    ctl.run("login", "--url=http://{}:{}".format(*broker.http), stdin=passwords)
-    status = ctl.run("status", status=None)
+    status = logged_in(broker, tmp_path).run("status", status=None)
     assert ("renew it" in status.stdout, status.returncode) == (is_a_problem, int(is_a_problem)), status.stdout
+    assert "reload" not in status.stdout
+
+
+@pytest.mark.full
+def test_status_asks_for_a_reload_only_of_a_file_that_is_not_watched(tmp_path, spawn, authority):
+    authority.issue_server(days=-1)
+    Authority(tmp_path, "old", "old", days=-1)
+    (port,) = free_ports(1)
+    webhook = {"name": "hook", "url": f"https://127.0.0.1:{port}/", "tls": {"ca-cert": str(authority.file("old.pem"))}}
+    broker = spawn(conf=yaml.safe_dump({"events": {"webhooks": [webhook]}}), listeners=[("tls", listener("tls", authority))])
+    ctl = logged_in(broker, tmp_path)
+
+    def status():
+        return " ".join(ctl.run("status", status=None).stdout.split())
+
+    assert "has expired; renew it; the broker notices the new file" in status()
+    assert status().count("renew it, and run corqtt ctl reload") == 1
+    authority.issue_server()
+    deadline = Deadline("status no longer names the renewed certificate")
+    while "server.pem" in status():
+        deadline.pause()

@@ -2,8 +2,8 @@
 //! Tracks when the certificate files that this process has loaded expire, for warnings and for the metric.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -22,6 +22,8 @@ const TIME_MAX_SECS: u64 = 253_402_300_799;
 
 /// By file name. Bounded by the files that the settings name.
 static LOADED: Mutex<BTreeMap<String, Validity>> = Mutex::new(BTreeMap::new());
+/// The files that the broker reads again by itself when they change. Bounded likewise.
+static WATCHED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 thread_local! {
     static IS_TRIAL: Cell<bool> = const { Cell::new(false) };
@@ -136,6 +138,20 @@ pub fn due_files() -> Vec<String> {
         .iter()
         .filter(|(_, valid)| now_secs > valid.due_secs());
     due.map(|(file, _)| file.clone()).collect()
+}
+
+/// Records that the broker reads these files again by itself.
+pub fn record_watched(files: &[PathBuf]) {
+    lock(&WATCHED).extend(files.iter().cloned());
+}
+
+/// What an operator has to do about a file that expires.
+pub fn advice(file: &str) -> &'static str {
+    if lock(&WATCHED).contains(Path::new(file)) {
+        "renew it; the broker notices the new file"
+    } else {
+        "renew it, and run corqtt ctl reload; if this stays, restart the node"
+    }
 }
 
 /// The validity of each file.

@@ -128,13 +128,14 @@ impl Part for Process {
         let now_secs = wall_ms() / 1000;
         for (file, validity) in corqtt_tls::expiry::times() {
             to.about(format!("the certificate {file}"), "system");
+            let advice = corqtt_tls::expiry::advice(&file);
             to.error(
                 validity.until_secs <= now_secs,
-                "has expired; renew it, and run corqtt ctl reload",
+                &format!("has expired; {advice}"),
             );
             to.warning(
                 (validity.overdue_secs()..validity.until_secs).contains(&now_secs),
-                "expires within two weeks; renew it, and run corqtt ctl reload",
+                &format!("expires within two weeks; {advice}"),
             );
         }
     }

@@ -54,6 +54,13 @@ impl Part<'_> {
         }
     }
 
+    /// Has `set` follow the part's files, which were read after `since`.
+    fn watch(self, set: &mut FileSet, since: SystemTime) {
+        let files = self.files();
+        expiry::record_watched(&files);
+        set.follow(files, since);
+    }
+
     fn reload_changed(self) -> Vec<Outcome> {
         match self {
             Self::Listener(certificates) => vec![certificates.reload()],
@@ -198,7 +205,7 @@ impl<'a> Watcher<'a> {
             .chain(broker.login().map(Part::DashboardSecrets));
         let parts = parts.map(|part| {
             let mut files = FileSet::default();
-            files.follow(part.files(), started);
+            part.watch(&mut files, started);
             (part, files)
         });
         Self {
@@ -252,7 +259,7 @@ impl<'a> Watcher<'a> {
             }
             let began = SystemTime::now();
             outcomes.extend(part.reload_changed());
-            files.follow(part.files(), began);
+            part.watch(files, began);
         }
         outcomes
     }
@@ -266,7 +273,7 @@ impl<'a> Watcher<'a> {
         }
         let outcomes = self.broker.reload();
         for (part, files) in &mut self.parts {
-            files.follow(part.files(), began);
+            part.watch(files, began);
         }
         outcomes
     }
