@@ -4,15 +4,19 @@
 import contextlib
 import socket
 import ssl
+import subprocess
 
 import pytest
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from harness import DEADLINE, V5, V311, unique
-from harness.certificates import Authority
+from harness.certificates import Authority, constraints, key_usage
 from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from harness.websocket import WebSocket
 from harness.wire import Wire, connect
+from inputs.test_certificates import version_1
 
 ADDRESSES = [LOOPBACK, "127.0.0.2", "::1"]
 
@@ -93,7 +97,7 @@ def pki(migration):
         "device-chain": ["device", "chain"],
     }
     for name, parts in joined.items():
-        (folder / f"{name}.pem").write_text("".join((folder / f"{part}.pem").read_text() for part in parts))
+        root.join(name, *parts)
     (folder / "device-chain.key").write_text((folder / "device.key").read_text())
     return root
 
@@ -116,6 +120,7 @@ def admitted_by_certificate(pki, port, **options):
         ("certfile fullchain.pem\ncafile other.pem", CLIENTS),
         ("certfile cert.pem", []),
         (f"{REQUIRED}cafile root.pem", ["direct", "device-chain"]),
+        (f"{REQUIRED}cafile with-device.pem", ["direct", "device-chain"]),
         (f"{REQUIRED}cafile both.pem", ["direct", "device", "device-chain"]),
         ("certfile cert.pem\nrequire_certificate true\ncafile both.pem", ["direct", "device", "device-chain"]),
     ],
@@ -141,8 +146,7 @@ def test_a_chain_is_read_where_certbot_renews_it(migration, pki):
     [
         ("cafile chain.pem", [], "lacks its root certificate"),
         ("cafile with-old.pem", ["direct", "device-chain"], "has expired"),
-        ("cafile with-device.pem", ["direct", "device-chain"], "has CA:FALSE"),
-        ("cafile both.pem\ncrlfile expired-crl.pem", [], "revocation list has expired"),
+        ("cafile both.pem\ncrlfile expired-crl.pem", [], "revocation list of CN=issuing has expired"),
     ],
 )
 def test_the_import_fails_where_corqtt_would_admit_more(migration, pki, lines, of_mosquitto, why):
@@ -151,6 +155,139 @@ def test_the_import_fails_where_corqtt_would_admit_more(migration, pki, lines, o
     assert why in printed and str(port) not in str(migration.settings)
     with migration.mosquitto():
         assert admitted_by_certificate(pki, port) == of_mosquitto
+
+
+POLICIES = x509.CertificatePolicies([x509.PolicyInformation(x509.ObjectIdentifier("2.23.140.1.2.1"), None)])
+UNKNOWN = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.3.6.1.4.1.32473.1"), b"\x05\x00")
+FOR_SERVERS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
+ONLY_EXAMPLE = x509.NameConstraints([x509.DNSName("example.com")], None)
+OF_TOP = ["top", "of-top", "of-sub", "of-sub-chain"]
+
+
+def with_ca(*extensions, **options):
+    return {"extensions": [constraints(**options), *extensions]}
+
+
+def below_top(pki, **options):
+    """The root `top` with these options, and the CA `sub` below it. Each has a client and a list. Returns `sub`."""
+    top = Authority(pki.directory, "top", "top", **{**with_ca(), **options})
+    sub = Authority(pki.directory, "sub", "sub", issuer=top)
+    for name, authority in {"top": top, "sub": sub}.items():
+        authority.issue_client(f"of-{name}")
+        authority.revoke(file=f"{name}-crl.pem")
+    pki.join("of-sub-chain", "of-sub", "sub")
+    pki.file("of-sub-chain.key").write_text(pki.file("of-sub.key").read_text())
+    return sub
+
+
+def run_with(migration, pki, cafile, crlfile="", *, lines="", status=0):
+    """Imports a listener with these joined files. Returns what was printed, and a function that tells which clients connect."""
+    (port,) = free_ports(1)
+    lines += f"\ncafile {pki.join('cafile', *cafile.split())}"
+    if crlfile:
+        lines += f"\ncrlfile {pki.join('crlfile', *crlfile.split())}"
+    printed = migration.run(f"listener {port} {LOOPBACK}\nallow_anonymous true\nkeyfile cert.key\n{REQUIRED}{lines}", status)
+    assert (str(port) in str(migration.settings)) == (status == 0)
+    return printed, lambda clients=OF_TOP[1:]: [name for name in clients if connects(port, tls=pki.context(name))]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("top", "cafile", "crlfile", "admitted"),
+    [
+        (with_ca(path_length=0), "top", "", ["of-top"]),
+        (with_ca(path_length=1), "top sub", "", OF_TOP[1:]),
+        (with_ca(POLICIES), "top sub", "", OF_TOP[1:]),
+        (with_ca(ONLY_EXAMPLE), "top", "", []),
+        ({"extensions": [key_usage(signs=True)]}, "top", "", ["of-top", "of-sub-chain"]),
+        ({}, "top sub top-crl", "", OF_TOP[1:]),
+        ({}, "top sub", "top-crl", ["of-top"]),
+        ({}, "top sub top-crl", "top-crl sub-crl", OF_TOP[1:]),
+    ],
+)
+def test_unusual_cas(migration, pki, top, cafile, crlfile, admitted):
+    below_top(pki, **top)
+    _, connecting = run_with(migration, pki, cafile, crlfile)
+    assert migration.agreed(connecting) == admitted
+
+
+@pytest.mark.full
+def test_a_root_of_version_1(migration, pki):
+    below_top(pki)
+    version_1(pki.directory, "top")
+    _, connecting = run_with(migration, pki, "top sub")
+    assert migration.agreed(connecting) == OF_TOP[1:]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("extensions", [[], [constraints(ca=False)]], ids=["bare", "no-ca"])
+@pytest.mark.parametrize("is_self_signed", [True, False])
+def test_a_device_among_the_cas_vouches_for_nobody_else(migration, pki, extensions, is_self_signed):
+    below_top(pki, extensions=extensions, issuer=None if is_self_signed else pki)
+    _, connecting = run_with(migration, pki, "root top")
+    assert migration.agreed(lambda: connecting(OF_TOP)) == ["top"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("top", "cafile", "crlfile", "of_mosquitto", "why"),
+    [
+        (with_ca(path_length=0), "top sub", "", ["of-top"], "more CAs below it than its pathlen allows"),
+        ({"age_days": -1}, "top", "", [], "is not valid yet"),
+        ({"days": -1}, "top sub", "", [], "has expired"),
+        (with_ca(key_usage(signs=False)), "top", "", [], "without keyCertSign"),
+        (with_ca(FOR_SERVERS), "top", "", [], "without clientAuth"),
+        (with_ca(UNKNOWN), "top", "", [], "unknown critical extension 1.3.6.1.4.1.32473.1"),
+        (with_ca(ONLY_EXAMPLE), "top sub", "", [], "has nameConstraints"),
+        ({"extensions": []}, "top sub", "", [], "lacks CA:TRUE"),
+        (with_ca(key_usage(signs=True, signs_lists=False)), "top", "top-crl", [], "without cRLSign"),
+        ({}, "top sub sub-crl", "top-crl", OF_TOP[1:], "cafile.pem holds a revocation list"),
+    ],
+)
+def test_the_import_fails_for_a_ca_that_the_brokers_judge_differently(migration, pki, top, cafile, crlfile, of_mosquitto, why):
+    below_top(pki, **top)
+    printed, connecting = run_with(migration, pki, cafile, crlfile, status=1)
+    assert why in printed
+    with migration.mosquitto():
+        assert connecting() == of_mosquitto
+
+
+@pytest.mark.full
+def test_the_import_fails_for_a_revocation_list_in_capath(migration, pki):
+    below_top(pki)
+    (capath := pki.directory / "capath").mkdir()
+    pki.file("sub-crl.pem").rename(capath / "sub-crl.pem")
+    subprocess.run(["openssl", "rehash", capath], check=True, timeout=DEADLINE)
+    printed, connecting = run_with(migration, pki, "top sub", "top-crl", lines=f"capath {capath}", status=1)
+    assert ".r0 holds a revocation list" in printed
+    with migration.mosquitto():
+        assert connecting() == OF_TOP[1:]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("key", "digest", "why"),
+    [("ec -pkeyopt ec_paramgen_curve:P-521", "sha256", "has an ECDSA P-521 key"), ("rsa:2048", "sha1", "MD5 or SHA-1")],
+)
+def test_the_import_fails_for_a_cas_algorithm(migration, pki, key, digest, why):
+    below_top(pki)
+    request = f"req -x509 -nodes -newkey {key} -{digest} -subj /CN=odd -CA top.pem -CAkey top.key -keyout odd.key -out odd.pem"
+    subprocess.run(["openssl", *request.split()], cwd=pki.directory, check=True, capture_output=True, timeout=DEADLINE)
+    assert why in run_with(migration, pki, "top odd", status=1)[0]
+
+
+@pytest.mark.full
+def test_the_import_names_what_it_cannot_see_in_the_clients_certificates(migration, pki):
+    clients = {"certificatePolicies": [POLICIES], "CA:TRUE": [constraints()], "keyUsage": [key_usage(signs=True)]}
+    for name, extensions in clients.items():
+        Authority(pki.directory, name, name, issuer=pki, extensions=extensions)
+    printed, connecting = run_with(migration, pki, "root")
+    (note,) = (line for line in printed.splitlines() if "cannot see your clients' certificates" in line)
+    assert all(name in note for name in clients)
+    with migration.mosquitto():
+        assert connecting(clients) == ["certificatePolicies", "CA:TRUE"]
+    with migration.corqtt():
+        assert connecting(clients) == ["keyUsage"]
 
 
 def listening(port, protocol, lines):

@@ -26,19 +26,21 @@ DAY = datetime.timedelta(days=1)
 class Authority:
     """A CA with its files: `ca.pem`, and `NAME.pem` beside `NAME.key` for each certificate that it issues."""
 
-    def __init__(self, directory, name="corqtt test CA", file="ca", *, issuer=None, days=90):
-        """With `issuer`, it is an intermediate CA."""
+    def __init__(self, directory, name="corqtt test CA", file="ca", *, issuer=None, days=90, age_days=1, extensions=None):
+        """With `issuer`, it is an intermediate CA. `extensions` are critical, and replace those of a CA.
+
+        With them the key is written too, since such a certificate may be a client's.
+        """
         self.directory = Path(directory)
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         issuer = issuer or self
-        certificate = (
-            issuer._builder(self._subject, self._key.public_key(), min(-1, days - 1) * DAY, days * DAY)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .add_extension(key_usage(signs=True), critical=True)
-            .sign(issuer._key, hashes.SHA256())
-        )
-        self.ca = self._write(f"{file}.pem", pem(certificate))
+        builder = issuer._builder(self._subject, self._key.public_key(), min(-age_days, days - 1) * DAY, days * DAY)
+        for extension in [constraints(), key_usage(signs=True)] if extensions is None else extensions:
+            builder = builder.add_extension(extension, critical=True)
+        self.ca = self._write(f"{file}.pem", pem(builder.sign(issuer._key, hashes.SHA256())))
+        if extensions is not None:
+            self._write_key(file, self._key)
         self._issued = {}
 
     def _builder(self, subject, public_key, starts, ends):
@@ -63,6 +65,12 @@ class Authority:
         os.replace(beside, path)
         return path
 
+    def _write_key(self, name, key):
+        self._write(
+            f"{name}.key",
+            key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
+        )
+
     def _issue(self, name, use, names, starts, ends, key=None):
         key = key or ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -74,10 +82,7 @@ class Authority:
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .sign(self._key, hashes.SHA256())
         )
-        self._write(
-            f"{name}.key",
-            key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
-        )
+        self._write_key(name, key)
         self._write(f"{name}.pem", pem(certificate))
         self._issued[name] = certificate
         return certificate.serial_number
@@ -121,6 +126,10 @@ class Authority:
             builder = builder.add_revoked_certificate(entry.revocation_date(now - DAY).build())
         return self._write(file, pem(builder.sign(self._key, hashes.SHA256())))
 
+    def join(self, name, *parts):
+        """Writes the PEM files `parts` into one."""
+        return self._write(f"{name}.pem", b"".join(self.file(f"{part}.pem").read_bytes() for part in parts))
+
     def file(self, name):
         return self.directory / name
 
@@ -133,12 +142,16 @@ class Authority:
         return context
 
 
-def key_usage(*, signs):
+def constraints(*, ca=True, path_length=None):
+    return x509.BasicConstraints(ca=ca, path_length=path_length)
+
+
+def key_usage(*, signs, signs_lists=True):
     """Signatures of handshakes, or of certificates and lists."""
     return x509.KeyUsage(
         digital_signature=not signs,
         key_cert_sign=signs,
-        crl_sign=signs,
+        crl_sign=signs and signs_lists,
         content_commitment=False,
         key_encipherment=False,
         data_encipherment=False,

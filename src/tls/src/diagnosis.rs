@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{CertificateError, OtherError};
+use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::parse_der;
 use x509_parser::oid_registry::OID_SIG_ECDSA_WITH_SHA512;
 use x509_parser::parse_x509_certificate;
@@ -32,6 +33,16 @@ const UNSUPPORTED: [(&[u8], &str); 8] = [
         "an RSA-PSS key",
     ),
 ];
+/// The extensions that the TLS library lets be critical: key usages, alternative names, constraints and CRL distribution points.
+const SUPPORTED_CRITICAL: [&str; 6] = [
+    "2.5.29.15",
+    "2.5.29.17",
+    "2.5.29.19",
+    "2.5.29.30",
+    "2.5.29.31",
+    "2.5.29.37",
+];
+const CERTIFICATE_POLICIES: &str = "2.5.29.32";
 const RSA_BITS_MIN: usize = 2048;
 const REISSUE: &str = "issue it again with `openssl req -x509 -sha256 -addext basicConstraints=CA:FALSE -subj /CN=NAME -key my.key \
                        -CA ca.pem -CAkey ca.key -days 365 -out my.pem`";
@@ -101,11 +112,25 @@ pub(super) fn explain_client(der: &[u8], error: rustls::Error) -> rustls::Error 
     let Some(cause) = old_version(der).or_else(|| client_fault(der)) else {
         return error;
     };
+    refused_client(&cause)
+}
+
+/// The error for a client's certificate, with `cause` as its text.
+pub(super) fn refused_client(cause: &str) -> rustls::Error {
     CertificateError::Other(OtherError(Arc::new(std::io::Error::other(cause)))).into()
 }
 
-fn client_fault(der: &[u8]) -> Option<String> {
-    let (_, certificate) = parse_x509_certificate(der).ok()?;
+/// The object identifiers of the critical extensions that the TLS library does not support.
+pub(super) fn unsupported_critical(
+    certificate: &X509Certificate<'_>,
+) -> impl Iterator<Item = String> {
+    let critical = certificate.iter_extensions().filter(|each| each.critical);
+    let oids = critical.map(|extension| extension.oid.to_id_string());
+    oids.filter(|oid| !SUPPORTED_CRITICAL.contains(&oid.as_str()))
+}
+
+/// The kind of a certificate's key, if the TLS library cannot verify its signatures.
+pub(super) fn unsupported_public_key(certificate: &X509Certificate<'_>) -> Option<String> {
     let key = certificate.public_key();
     let short_rsa = match key.parsed() {
         Ok(x509_parser::public_key::PublicKey::RSA(rsa)) => {
@@ -114,7 +139,12 @@ fn client_fault(der: &[u8]) -> Option<String> {
         _ => None,
     };
     let kind = short_rsa.map(|bits| format!("an RSA key of {bits} bits"));
-    match kind.or_else(|| unsupported_type(key.raw).map(str::to_owned)) {
+    kind.or_else(|| unsupported_type(key.raw).map(str::to_owned))
+}
+
+fn client_fault(der: &[u8]) -> Option<String> {
+    let (_, certificate) = parse_x509_certificate(der).ok()?;
+    match unsupported_public_key(&certificate) {
         Some(kind) => Some(format!(
             "it has {kind}; supported are RSA with at least 2048 bits, ECDSA P-256 and P-384, and Ed25519"
         )),
@@ -124,6 +154,16 @@ fn client_fault(der: &[u8]) -> Option<String> {
         None if certificate.signature_algorithm.algorithm == OID_SIG_ECDSA_WITH_SHA512 => {
             Some(format!("it is signed with ECDSA and SHA-512; {REISSUE}"))
         }
-        None => None,
+        None => {
+            let oid = unsupported_critical(&certificate).next()?;
+            let name = if oid == CERTIFICATE_POLICIES {
+                "certificatePolicies"
+            } else {
+                &oid
+            };
+            Some(format!(
+                "its extension {name} is critical, which is not supported; issue it again without that mark"
+            ))
+        }
     }
 }

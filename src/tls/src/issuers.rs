@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Follows certificates to their issuers within a file of CAs, as OpenSSL does. No signature is verified here.
 
-use anyhow::{bail, ensure};
-use corqtt_port::kernel::wall_ms;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 
 /// Ends a search through CAs that have signed each other.
 const DEPTH_MAX: usize = 8;
@@ -20,50 +19,42 @@ pub fn intermediates(
         return Vec::new();
     };
     let parsed = Vec::from_iter(authorities.iter().filter_map(parse));
-    let path = issuers(last, &parsed);
-    let sent = path.iter().filter(|issuer| !is_root(issuer));
+    let path = path(last, &parsed);
+    let sent = path.iter().skip(1).filter(|issuer| !is_root(issuer));
     sent.map(|issuer| issuer.as_raw().to_vec().into()).collect()
 }
 
-/// Checks that OpenSSL trusts each of these CAs. The broker takes each for a root, whatever its issuer, dates and CA flag.
-///
-/// # Errors
-/// One says that it is no CA, does not lead to a root among them, or only through a certificate that has expired.
-pub fn check_rooted(authorities: &[CertificateDer<'_>]) -> anyhow::Result<()> {
-    let parsed = Vec::from_iter(authorities.iter().filter_map(parse));
-    let now_secs = i64::try_from(wall_ms() / 1000)?;
-    for authority in &parsed {
-        let subject = authority.subject();
-        // roots of X.509 version 1 have no constraints
-        let constraints = authority.basic_constraints().ok().flatten();
-        ensure!(
-            constraints.is_none_or(|constraints| constraints.value.ca),
-            "the certificate {subject} has CA:FALSE, and its holder could sign certificates for any user; remove it from the CAs, and have a CA sign it"
-        );
-        // a CA may have been renewed with the same key
-        let twins = parsed
-            .iter()
-            .filter(|other| other.public_key().raw == authority.public_key().raw);
-        let newest = twins.max_by_key(|twin| rank(twin)).unwrap_or(authority);
-        let mut path = vec![newest.clone()];
-        path.extend(issuers(newest.clone(), &parsed));
-        if !path.last().is_some_and(is_root) {
-            bail!("the CA {subject} lacks its root certificate; add that, or remove the CA");
+/// Whether a certificate may issue others. Only a root can do without basicConstraints, if it has an older mark of a CA.
+pub(super) fn is_authority(certificate: &X509Certificate<'_>) -> bool {
+    let has_mark = || {
+        let mut extensions = certificate.iter_extensions();
+        extensions.any(|extension| match extension.parsed_extension() {
+            ParsedExtension::KeyUsage(usage) => usage.key_cert_sign(),
+            ParsedExtension::NSCertType(kind) => kind.ssl_ca(),
+            _ => false,
+        })
+    };
+    match certificate.basic_constraints() {
+        Ok(Some(constraints)) => constraints.value.ca,
+        Ok(None) => {
+            is_root(certificate) && (certificate.version() == X509Version::V1 || has_mark())
         }
-        ensure!(
-            path.iter().all(|each| expiry_secs(each) >= now_secs),
-            "the CA {subject} or its issuer has expired; renew it, or remove it"
-        );
+        Err(_) => false,
     }
-    Ok(())
 }
 
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+/// How many CAs may follow this one in a path, if it has a limit.
+pub(super) fn path_length(certificate: &X509Certificate<'_>) -> Option<usize> {
+    let constraints = certificate.basic_constraints().ok()??;
+    constraints.value.path_len_constraint?.try_into().ok()
+}
+
+pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     Some(parse_x509_certificate(der).ok()?.1)
 }
 
-/// The issuer of `own`, then the issuer of that, up to a root.
-fn issuers<'a>(
+/// `own`, then its issuer, and so on up to a root.
+pub(super) fn path<'a>(
     own: X509Certificate<'a>,
     authorities: &[X509Certificate<'a>],
 ) -> Vec<X509Certificate<'a>> {
@@ -73,20 +64,21 @@ fn issuers<'a>(
         best.filter(|_| !is_root(own)).cloned()
     };
     let path = std::iter::successors(Some(own), issuer_of);
-    path.skip(1).take(DEPTH_MAX).collect()
+    path.take(1 + DEPTH_MAX).collect()
 }
 
-/// Of several certificates of one CA, a valid root is the best, and otherwise the one that lasts longest.
-fn rank(certificate: &X509Certificate<'_>) -> (bool, i64) {
-    let is_valid_root = is_root(certificate) && certificate.validity().is_valid();
-    (is_valid_root, expiry_secs(certificate))
+/// Of several certificates of one CA, a valid root is the best, then a valid one, and then the one that lasts longest.
+pub(super) fn rank(certificate: &X509Certificate<'_>) -> (bool, bool, i64) {
+    let validity = certificate.validity();
+    let is_valid = validity.is_valid();
+    (
+        is_valid && is_root(certificate),
+        is_valid,
+        validity.not_after.timestamp(),
+    )
 }
 
-fn expiry_secs(certificate: &X509Certificate<'_>) -> i64 {
-    certificate.validity().not_after.timestamp()
-}
-
-fn is_root(certificate: &X509Certificate<'_>) -> bool {
+pub(super) fn is_root(certificate: &X509Certificate<'_>) -> bool {
     has_issued(certificate, certificate)
 }
 

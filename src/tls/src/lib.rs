@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Builds TLS configurations from certificate, key and revocation list files, at start and on reload.
 
+mod anchors;
 #[cfg(feature = "full")]
 pub mod database;
 mod diagnosis;
@@ -8,8 +9,9 @@ pub mod expiry;
 pub mod issue;
 pub mod issuers;
 mod listener;
+pub mod openssl;
 pub mod pem;
-pub mod revocation;
+mod revocation;
 mod server_trust;
 
 use std::path::Path;
@@ -32,6 +34,7 @@ use rustls::{
     SignatureScheme, SupportedCipherSuite, Tls12CipherSuite,
 };
 
+use self::anchors::Anchors;
 pub use self::listener::{ListenerCertificates, ListenerOptions};
 use self::server_trust::ServerTrust;
 pub use self::server_trust::distrust;
@@ -153,8 +156,11 @@ fn clients(
     revoked: Option<&Path>,
     provider: &Arc<CryptoProvider>,
 ) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
-    let roots = roots(authorities)?;
-    let mut builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+    let certificates = pem::certificates(authorities)?;
+    let roots = Arc::new(roots_of(authorities, &certificates)?);
+    let algorithms = provider.signature_verification_algorithms;
+    let anchors = Anchors::new(roots.clone(), &certificates, algorithms);
+    let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
     if let Some(path) = revoked {
         let lists = revocation::lists(path)?;
         // the revocation list covers client certificates only; intermediate CAs would need a list of their own
@@ -166,7 +172,7 @@ fn clients(
             authorities.display()
         )
     })?;
-    Ok(Arc::new(ShortChainVerifier(inner)))
+    Ok(Arc::new(ShortChainVerifier(inner, anchors)))
 }
 
 /// Limits on the number and total size of a client's intermediate certificates. The verifier tries every path through them
@@ -174,9 +180,10 @@ fn clients(
 const INTERMEDIATES_MAX: usize = 3;
 const INTERMEDIATE_BYTES_MAX: usize = 16 * 1024;
 
-/// A client certificate verifier that refuses long chains before it verifies them.
+/// A client certificate verifier that refuses long chains before it verifies them, and afterwards those that their anchor
+/// may not vouch for.
 #[derive(Debug)]
-struct ShortChainVerifier(Arc<dyn ClientCertVerifier>);
+struct ShortChainVerifier(Arc<dyn ClientCertVerifier>, Anchors);
 
 impl ClientCertVerifier for ShortChainVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -193,9 +200,12 @@ impl ClientCertVerifier for ShortChainVerifier {
         if intermediates.len() > INTERMEDIATES_MAX || bytes > INTERMEDIATE_BYTES_MAX {
             return Err(CertificateError::UnknownIssuer.into());
         }
-        self.0
-            .verify_client_cert(own, intermediates, now)
-            .map_err(|error| diagnosis::explain_client(own, error))
+        let verified = self.0.verify_client_cert(own, intermediates, now);
+        let verified = verified.map_err(|error| diagnosis::explain_client(own, error))?;
+        let checked = self.1.check(own, intermediates, now);
+        checked
+            .map(|()| verified)
+            .map_err(diagnosis::refused_client)
     }
 
     fn verify_tls12_signature(
@@ -283,13 +293,16 @@ pub fn system_roots() -> anyhow::Result<RootCertStore> {
 }
 
 pub fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
-    let certificates = pem::certificates(path)?;
+    roots_of(path, &pem::certificates(path)?)
+}
+
+fn roots_of(path: &Path, certificates: &[CertificateDer<'_>]) -> anyhow::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
-    for certificate in &certificates {
+    for certificate in certificates {
         let damaged = || format!("{} holds a damaged certificate", path.display());
         roots.add(certificate.clone()).with_context(damaged)?;
     }
-    expiry::record_authorities(path, &certificates);
+    expiry::record_authorities(path, certificates);
     Ok(roots)
 }
 
@@ -342,8 +355,14 @@ mod tests {
             .expect("a certificate");
         let mut roots = RootCertStore::empty();
         roots.add(authority.der().clone()).expect("a certificate");
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), PROVIDER.clone());
-        let verifier = ShortChainVerifier(verifier.build().expect("a verifier"));
+        let (roots, algorithms) = (Arc::new(roots), PROVIDER.signature_verification_algorithms);
+        let anchors = Anchors::new(
+            roots.clone(),
+            std::slice::from_ref(authority.der()),
+            algorithms,
+        );
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());
+        let verifier = ShortChainVerifier(verifier.build().expect("a verifier"), anchors);
         let is_good = |intermediates: &[CertificateDer<'_>]| {
             let verified = verifier.verify_client_cert(own.der(), intermediates, UnixTime::now());
             verified.is_ok()

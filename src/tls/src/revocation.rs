@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use corqtt_port::kernel::wall_ms;
 use rustls::pki_types::CertificateRevocationListDer;
 use x509_parser::parse_x509_crl;
 
@@ -32,24 +31,4 @@ pub(super) fn lists(path: &Path) -> anyhow::Result<Vec<CertificateRevocationList
     }
     dated.sort_by(|(one, _), (other, _)| one.cmp(other));
     Ok(dated.into_iter().map(|(_, der)| der).collect())
-}
-
-/// Whether some CA's newest list in the file is past its next-update date. OpenSSL then refuses all clients of that CA.
-///
-/// # Errors
-/// The file cannot be used.
-pub fn is_overdue(path: &Path) -> anyhow::Result<bool> {
-    let (lists, now_secs) = (lists(path)?, i64::try_from(wall_ms() / 1000)?);
-    let mut issuers = Vec::new();
-    for (_, list) in lists.iter().filter_map(|der| parse_x509_crl(der).ok()) {
-        let issuer = list.issuer().as_raw().to_vec();
-        let is_past = list
-            .next_update()
-            .is_some_and(|at| at.timestamp() < now_secs);
-        if is_past && !issuers.contains(&issuer) {
-            return Ok(true);
-        }
-        issuers.push(issuer);
-    }
-    Ok(false)
 }

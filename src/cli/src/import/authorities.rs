@@ -12,6 +12,10 @@ use super::directive::{Directive, Section};
 use super::files::Files;
 use super::report::Report;
 
+/// What precedes the index in the names that OpenSSL reads in a `capath`, such as `9d66eef0.0` and `9d66eef0.r0`.
+const CERTIFICATES: &str = ".";
+const LISTS: &str = ".r";
+
 /// The `cafile` and `capath` of a listener.
 pub(super) struct Authorities {
     cafile: Option<(Directive, PathBuf)>,
@@ -64,9 +68,21 @@ impl Authorities {
         is_needed.then(|| self.file(files, report).ok()?)?
     }
 
-    /// Why OpenSSL does not trust one of the CAs, if it does not.
-    pub(super) fn distrust(&self) -> Option<anyhow::Error> {
-        tls::issuers::check_rooted(&self.certificates().ok()?).err()
+    /// Why mosquitto and corqtt would admit different clients with these CAs and the lists in `crlfile`, if they would.
+    pub(super) fn difference(&self, crlfile: Option<&Path>) -> Option<anyhow::Error> {
+        let all = self.certificates().ok()?;
+        let check_lists = |crlfile| {
+            let others = paths(self.cafile(), self.directory()?.as_deref(), LISTS)?;
+            tls::openssl::check_lists(crlfile, &others, &all)
+        };
+        let checked = tls::openssl::check_authorities(&all);
+        checked
+            .and_then(|()| crlfile.map_or(Ok(()), check_lists))
+            .err()
+    }
+
+    fn directory(&self) -> anyhow::Result<Option<PathBuf>> {
+        self.capath.as_ref().map(Directive::path).transpose()
     }
 
     fn cafile(&self) -> Option<PathBuf> {
@@ -74,8 +90,7 @@ impl Authorities {
     }
 
     fn certificates(&self) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-        let directory = self.capath.as_ref().map(Directive::path).transpose()?;
-        certificates(self.cafile(), directory.as_deref())
+        certificates(self.cafile(), self.directory()?.as_deref())
     }
 }
 
@@ -115,25 +130,33 @@ fn certificates(
     cafile: Option<PathBuf>,
     directory: Option<&Path>,
 ) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let mut paths = BTreeSet::from_iter(cafile);
-    if let Some(directory) = directory {
-        let entries = directory.read_dir();
-        for entry in entries.with_context(|| format!("cannot read {}", directory.display()))? {
-            paths.extend(Some(entry?.path()).filter(|path| is_hashed(path) && path.exists()));
-        }
-    }
     let mut all = Vec::new();
-    for path in paths {
+    for path in paths(cafile, directory, CERTIFICATES)? {
         all.extend(tls::pem::certificates(&path)?);
     }
     Ok(all)
 }
 
-/// OpenSSL trusts only the files with names like `9d66eef0.0`.
-fn is_hashed(path: &Path) -> bool {
+/// `cafile`, and the files of one `kind` in `directory`.
+fn paths(
+    cafile: Option<PathBuf>,
+    directory: Option<&Path>,
+    kind: &str,
+) -> anyhow::Result<Vec<PathBuf>> {
+    let mut paths = BTreeSet::from_iter(cafile);
+    if let Some(directory) = directory {
+        let entries = directory.read_dir();
+        for entry in entries.with_context(|| format!("cannot read {}", directory.display()))? {
+            paths.extend(Some(entry?.path()).filter(|path| is_hashed(path, kind) && path.exists()));
+        }
+    }
+    Ok(Vec::from_iter(paths))
+}
+
+fn is_hashed(path: &Path, kind: &str) -> bool {
     let name = path
         .file_name()
-        .and_then(|name| name.to_str()?.split_once('.'));
+        .and_then(|name| name.to_str()?.split_once(kind));
     name.is_some_and(|(hash, index)| {
         hash.len() == 8 && hex::decode(hash).is_ok() && index.parse::<u8>().is_ok()
     })

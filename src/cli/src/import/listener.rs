@@ -7,7 +7,6 @@ use std::path::PathBuf;
 
 use corqtt_codec::namespace::{NAME_RULE, is_name};
 use corqtt_settings::{Address, Host};
-use corqtt_tls::revocation;
 
 use super::access::{Access, Certificate};
 use super::authorities::Authorities;
@@ -20,6 +19,9 @@ use super::yaml::{Item, Map, Node};
 /// Where mosquitto listens if its configuration has no listener.
 pub(super) const LOCAL_ONLY: &str = "localhost:1883";
 const SEARCHABLE_BY_GROUP_OR_OTHERS: u32 = 0o011;
+const UNSEEN_CERTIFICATES: &str = "the import cannot see your clients' certificates, so check one with `openssl x509 -noout -text`: \
+unlike mosquitto, corqtt refuses X.509 version 1, CA:TRUE, a critical certificatePolicies, P-521 keys, ECDSA with SHA-512 and \
+more than three intermediates, and it ignores keyUsage";
 
 pub(super) enum Socket {
     Tcp(Address),
@@ -239,7 +241,7 @@ impl Listener {
             }
             return Ok(());
         };
-        report.note(&required, "client certificates must be of X.509 version 3, without CA:TRUE, and not signed with ECDSA and SHA-512; check one with `openssl x509 -noout -text`");
+        report.note(&required, UNSEEN_CERTIFICATES);
         let crl = section.path("crlfile")?;
         block.set_some("tls.crl", crl.clone());
         match authorities.file(files, report)? {
@@ -249,15 +251,11 @@ impl Listener {
                 report,
             ),
         }
-        if let Some(why) = authorities.distrust() {
+        if let Some(why) = authorities.difference(crl.as_deref()) {
             self.comment_out(
-                &format!("corqtt would admit clients that mosquitto refuses, since {why}"),
+                &format!("corqtt would admit other clients than mosquitto, since {why}"),
                 report,
             );
-        }
-        // the check of the settings names a list that cannot be read
-        if crl.is_some_and(|path| revocation::is_overdue(&path).unwrap_or(false)) {
-            self.comment_out("mosquitto refuses the clients of a CA whose revocation list has expired, and corqtt would not; renew the crlfile", report);
         }
         self.access.certificate = Some(if uses_identity {
             // mosquitto prefers the common name to the subject
