@@ -315,7 +315,7 @@ mqtt:
     # CONNECT packets per second, with a burst of the same size; 0 = no limit
     # takes a whole number
     #connect-rate: 0
-    # time from accept to the end of CONNECT; a TLS handshake that makes progress gets up to six times as much
+    # time from accept to the end of CONNECT; a client that makes progress gets up to six times as much
     # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
     #connect-timeout: 10s
     # messages queued per session; unless this key is set, a stored session has no limit; 0 = no limit

@@ -278,20 +278,19 @@ def packets_by_byte(front):
 
 
 def held_until_timeout(front, timeout, opening, interval=None):
-    """Sends `opening`, at once or by the byte, and wants to be closed at connect-timeout."""
+    """Sends `opening`, at once or by the byte, and wants to be closed when the time that this has earned is over."""
 
     def script(peer):
-        if interval is None:
-            if opening:
-                yield opening
-            is_closed = (yield from await_close(peer, timeout + PATIENCE)) is not None
-        else:
-            is_closed = False
+        is_closed = False
+        if interval is not None:
             for byte in opening:
                 yield bytes([byte])
                 if (yield interval) == b"":
                     is_closed = True
                     break
+        elif opening:
+            yield opening
+        is_closed = is_closed or (yield from await_close(peer, timeout + PATIENCE)) is not None
         after = time.monotonic() - peer.began
         if not is_closed:
             front.fault(f"not closed {after:.1f} s after it connected, connect-timeout is {timeout} s")
@@ -310,15 +309,15 @@ LONG_CONNECT = connect(V5, "slow" * 20, block=properties(user_property=("a", "b"
 
 @attack(
     "slow-connect",
-    small={"count": 100, "interval": 0.1, "timeout": 2},
-    full={"count": 500, "interval": 1.0, "timeout": 10},
+    small={"count": 100, "bytes": 8, "interval": 0.1, "timeout": 2},
+    full={"count": 500, "bytes": len(LONG_CONNECT), "interval": 1.0, "timeout": 10},
     limits={"connect-timeout": "{timeout}s"},
     probe_seconds=12,
 )
 def slow_connect(front):
-    """CONNECT, one byte per interval."""
+    """CONNECT, one byte per interval. At full size that goes on beyond the six times connect-timeout that progress can earn."""
     size = front.size
-    script = held_until_timeout(front, size["timeout"], LONG_CONNECT, size["interval"])
+    script = held_until_timeout(front, size["timeout"], LONG_CONNECT[: size["bytes"]], size["interval"])
     front.swarm((script for _ in range(size["count"])), width=size["count"])
 
 

@@ -23,6 +23,7 @@ use crate::access::privileges::Privileges;
 use crate::limits::announced::Announcement;
 use crate::mqtt::activity::Traffic;
 use crate::net::connection::{BRIDGE_LISTENER, Connection, Stage};
+use crate::net::openings::Openings;
 use crate::net::reason::{Close, Why};
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::socket::layers::{LayerScratch, Layered};
@@ -82,6 +83,7 @@ pub(crate) struct Connections {
     slots: Vec<Connection>,
     /// Each connection's byte counts, by slot.
     traffic: Vec<Traffic>,
+    openings: Openings,
     free: Vec<ConnectionSlot>,
     #[expect(clippy::vec_box, reason = "the boxes themselves are used again")]
     pool: Vec<Box<Output>>,
@@ -188,6 +190,7 @@ impl Connections {
     /// Frees a slot and closes its socket. The slot may stay on the dirty and ready lists, where it is skipped.
     pub(crate) fn remove(&mut self, slot: ConnectionSlot) {
         drop(self.take_carry(slot));
+        self.openings.remove(slot);
         let connection = &mut self.slots[slot.index()];
         debug_assert!(connection.stage != Stage::Free);
         connection.stage = Stage::Free;
@@ -561,6 +564,10 @@ impl Connections {
     /// `None` for [`ConnectionSlot::NONE`].
     pub(crate) fn traffic(&self, slot: ConnectionSlot) -> Option<Traffic> {
         self.traffic.get(slot.index()).copied()
+    }
+
+    pub(crate) const fn openings_mut(&mut self) -> &mut Openings {
+        &mut self.openings
     }
 
     /// Gives a connection the bytes that another shard has read from it.

@@ -3,4 +3,5 @@
 
 pub(crate) mod connection;
 pub(crate) mod connections;
+pub(crate) mod openings;
 pub(crate) mod reason;

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use corqtt_transport::{Transport, TransportError, Workspace};
 
-use crate::socket::slow_handshakes::SlowPermit;
-
 /// The most bytes of one read from the socket. Together with a partial TLS record from an earlier read, the result fits one
 /// MQTT read.
 pub(crate) const RAW_BYTES: usize = 46 * 1024;
@@ -50,10 +48,6 @@ pub(crate) struct Layered {
     taken: usize,
     /// The broker has sent its flight of the TLS handshake, so the client's reply is served first.
     pub(crate) is_answered: bool,
-    /// The time that the progress of its TLS handshake has earned it (monotonic ms); 0 without any.
-    pub(crate) earned_ms: u64,
-    /// Held from `connect-timeout` until CONNECT.
-    pub(crate) slow: Option<Box<SlowPermit>>,
     /// Nothing more comes from the socket.
     pub(crate) is_ended: bool,
     /// The error that ended the stream, until [`Layered::poll_error`] takes it.
@@ -97,8 +91,6 @@ impl Layered {
             ready: Vec::new(),
             taken: 0,
             is_answered: false,
-            earned_ms: 0,
-            slow: None,
             is_ended: false,
             error: None,
             sending: Vec::new(),

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The room for TLS handshakes that go on beyond `connect-timeout`.
+//! The room for handshakes, from the first byte to the end of CONNECT, that go on beyond `connect-timeout`.
 //!
 //! They get only a part of the node's and of a listener's connections, and one address only a part of that. So slow callers
 //! cannot keep out those that finish in time.

@@ -423,7 +423,7 @@ pub(super) const ROWS: &[Row] = &[
         "maximum open connections, including those before CONNECT; 0 = only the limit of open files; the same as maximum-clients"),
     key("mqtt.limits.connections-per-ip", COUNT, Is("0"), "maximum open connections per IPv4 address or IPv6 /64; 0 = no limit"),
     key("mqtt.limits.connect-rate", COUNT, Is("0"), "CONNECT packets per second, with a burst of the same size; 0 = no limit"),
-    key("mqtt.limits.connect-timeout", seconds(1, 3600), Is("10s"), "time from accept to the end of CONNECT; a TLS handshake that makes progress gets up to six times as much"),
+    key("mqtt.limits.connect-timeout", seconds(1, 3600), Is("10s"), "time from accept to the end of CONNECT; a client that makes progress gets up to six times as much"),
     key("mqtt.limits.queue-messages", COUNT, Is("100000"), "messages queued per session; unless this key is set, a stored session has no limit; 0 = no limit").reloads().compared(true),
     key("mqtt.limits.queue-bytes", SIZE, Is("64MiB"), "bytes queued per session; unless this key is set, the limit of a stored session is 1GiB; 0 = no limit").reloads().compared(true),
     key("mqtt.limits.queued-bytes", SIZE, Derived("up to half of the disk space that the broker can use, divided by cluster.replicas; with redis, memory-max; it can rise later"),

@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A connection's timeouts: CONNECT, keep-alive and linger.
 
-use std::time::Duration;
-
 use corqtt_codec::ReasonCode;
 
 use crate::flows::cluster::claim::WAITED_TOO_LONG;
@@ -12,7 +10,6 @@ use crate::net::connection::{Connection, Stage};
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
-use crate::socket::layers::Layered;
 
 /// Extra time for a connection whose CONNECT is overdue while its bytes wait to be read (ms). It is bounded, so that a
 /// client cannot stay by sending without end.
@@ -26,23 +23,8 @@ const UNREAD_LOOK_MS: u64 = 100;
 /// A client has this many times `connect-timeout` to answer the broker's TLS flight, which a small processor takes long to
 /// verify.
 const FLIGHT_TIMEOUTS: u64 = 3;
-/// A TLS handshake that makes progress has at most this many times `connect-timeout`, up to its CONNECT.
+/// A connection that makes progress has at most this many times `connect-timeout`, up to its CONNECT.
 const HANDSHAKE_TIMEOUTS: u64 = 6;
-
-/// Notes that bytes of a TLS handshake have come. `is_answered`: the broker has sent a flight for them.
-pub(super) fn note_handshake_step(
-    layers: &mut Layered,
-    is_answered: bool,
-    timeout: Duration,
-    now_ms: u64,
-) {
-    let timeout_ms = timeout.as_millis() as u64;
-    layers.earned_ms = match (layers.transport.is_handshaking(), is_answered) {
-        (true, true) => now_ms + FLIGHT_TIMEOUTS * timeout_ms,
-        (true, false) => layers.earned_ms.max(now_ms + timeout_ms),
-        (false, _) => now_ms + timeout_ms,
-    };
-}
 
 /// The connection's deadline (monotonic ms), if it has one.
 pub(super) fn deadline_ms(connection: &Connection) -> Option<u64> {
@@ -58,6 +40,10 @@ pub(super) fn deadline_ms(connection: &Connection) -> Option<u64> {
 /// One and a half times the keep-alive, in ms; `None`: none.
 pub(crate) fn keep_alive_ms(secs: u16) -> Option<u64> {
     (secs > 0).then(|| u64::from(secs) * 1500)
+}
+
+fn awaits_connect(connection: &Connection) -> bool {
+    connection.stage == Stage::Opening && connection.connect_number == 0
 }
 
 /// What the broker has not done in time, if the CONNECT came before its deadline and the delay is the broker's.
@@ -139,24 +125,34 @@ impl Shard {
         }
     }
 
-    /// Gives an overdue connection the time that its TLS handshake has earned. `None`: it has earned none, or there is no room.
+    /// Bytes have come on a new connection. If its CONNECT is still incomplete, they earn it `connect-timeout` for the next.
+    pub(super) fn credit_progress(&mut self, slot: ConnectionSlot) {
+        let until_ms = self.now.mono_ms + self.config.limits.connect_timeout.as_millis() as u64;
+        if awaits_connect(&self.connections[slot]) {
+            self.connections.openings_mut().extend(slot, until_ms);
+        }
+    }
+
+    /// The broker has answered a TLS flight, or the TLS handshake has ended.
+    pub(super) fn credit_tls_step(&mut self, slot: ConnectionSlot) {
+        let timeout_ms = self.config.limits.connect_timeout.as_millis() as u64;
+        let is_handshaking = self.connections[slot].is_handshaking();
+        let timeouts = if is_handshaking { FLIGHT_TIMEOUTS } else { 1 };
+        let until_ms = self.now.mono_ms + timeouts * timeout_ms;
+        self.connections.openings_mut().reset(slot, until_ms);
+    }
+
+    /// Gives an overdue connection the time that its progress has earned. `None`: it has earned none, or there is no room.
     fn prolong_handshake(&mut self, slot: ConnectionSlot) -> Option<()> {
         let now_ms = self.now.mono_ms;
         let timeout_ms = self.config.limits.connect_timeout.as_millis() as u64;
+        let ends_ms = now_ms + (HANDSHAKE_TIMEOUTS - 1) * timeout_ms;
+        let connection = &self.connections[slot];
+        let (listener, address) = (connection.listener, connection.peer.ip());
+        let take_permit = || self.node.slow_handshakes.take(listener, address, ends_ms);
+        let openings = self.connections.openings_mut();
+        let at_ms = openings.prolong(slot, now_ms, take_permit)?;
         let connection = &mut self.connections[slot];
-        let is_opening = connection.stage == Stage::Opening && connection.connect_number == 0;
-        let layers = connection.layers.as_mut();
-        let layers = layers.filter(|layers| is_opening && layers.earned_ms > now_ms)?;
-        if layers.slow.is_none() {
-            let ends_ms = now_ms + (HANDSHAKE_TIMEOUTS - 1) * timeout_ms;
-            let room = &self.node.slow_handshakes;
-            let permit = room.take(connection.listener, connection.peer.ip(), ends_ms)?;
-            layers.slow = Some(Box::new(permit));
-        }
-        let at_ms = layers.earned_ms.min(layers.slow.as_ref()?.ends_ms);
-        if at_ms <= now_ms {
-            return None;
-        }
         connection.clock_ms = at_ms;
         self.connection_deadline(slot, at_ms);
         Some(())
@@ -165,11 +161,9 @@ impl Shard {
     /// Sets the deadline for the answer to a CONNECT that has just come. After a slow handshake it is that of a new connection.
     pub(crate) fn note_connect(&mut self, slot: ConnectionSlot) {
         let now_ms = self.now.mono_ms;
-        let connection = &mut self.connections[slot];
-        let layers = connection.layers.as_mut();
-        if layers.and_then(|layers| layers.slow.take()).is_some() {
+        if self.connections.openings_mut().remove(slot) {
             let at_ms = now_ms + self.config.limits.connect_timeout.as_millis() as u64;
-            connection.clock_ms = at_ms;
+            self.connections[slot].clock_ms = at_ms;
             self.connection_deadline(slot, at_ms);
         }
         let connection = &mut self.connections[slot];

@@ -10,7 +10,7 @@ use corqtt_transport::{Carry, reserve_for_read};
 
 use crate::config::Capabilities;
 use crate::event_loop::budget::{BULK_NS, BULK_WORK, CLOSE_WORK};
-use crate::flows::net::deadline::{ANSWER_MS, note_handshake_step};
+use crate::flows::net::deadline::ANSWER_MS;
 use crate::net::connection::Stage;
 use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::net::reason::{Close, Why};
@@ -60,6 +60,8 @@ impl Shard {
         if waits && !self.ends_wait_for_routes(slot) {
             return self.read_ahead(slot);
         }
+        let is_opening = self.connections[slot].stage == Stage::Opening;
+        let received = is_opening.then(|| self.bytes_received(slot));
         match self.connections.take_carry(slot) {
             Carry::Large {
                 bytes,
@@ -68,7 +70,15 @@ impl Shard {
             Carry::Small(bytes) => self.read_small(slot, &bytes),
             Carry::Empty => self.read_small(slot, &[]),
         }
+        if received.is_some_and(|before| self.bytes_received(slot) > before) {
+            self.credit_progress(slot);
+        }
         self.acknowledge_segment(slot);
+    }
+
+    fn bytes_received(&self, slot: ConnectionSlot) -> u64 {
+        let traffic = self.connections.traffic(slot);
+        traffic.map_or(0, |traffic| traffic.received)
     }
 
     /// Sends a TCP ACK at once if the read held 1 to `ACKED_MAX` PUBACKs or PUBCOMPs and no output is pending. These packets
@@ -337,11 +347,11 @@ impl Shard {
             // certificates are checked against the system clock, not the broker's calendar
             wall_ms(),
         );
+        let mut is_tls_step = false;
         if let Some(begun) = begun {
             scratch.handshakes += begun.elapsed();
             let is_answered = layers.sending.len() > before;
-            let timeout = self.config.limits.connect_timeout;
-            note_handshake_step(layers, is_answered, timeout, self.now.mono_ms);
+            is_tls_step = is_answered || !layers.transport.is_handshaking();
             if is_answered {
                 layers.is_answered = true;
                 connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
@@ -358,6 +368,9 @@ impl Shard {
             self.connections.take_layers(slot);
         }
         self.connections.count_layers(slot);
+        if is_tls_step {
+            self.credit_tls_step(slot);
+        }
         if answers {
             self.connections.make_dirty(slot);
         }
