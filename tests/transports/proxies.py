@@ -57,8 +57,8 @@ def nginx(folder, broker):
 
 
 @contextlib.contextmanager
-def haproxy(folder, broker, *, host=LOOPBACK, authority=None, bind_options=""):
-    """configs/haproxy.cfg. With `authority` it ends TLS, as the manual shows. Yields where its clients connect."""
+def haproxy(folder, broker, *, host=LOOPBACK, authority=None, bind_options="", change=str):
+    """configs/haproxy.cfg after `change`. With `authority` it ends TLS, as the manual shows. Yields where its clients connect."""
     (port,) = free_ports(1)
     text = (ROOT / "configs/haproxy.cfg").read_text()
     if authority:
@@ -72,7 +72,7 @@ def haproxy(folder, broker, *, host=LOOPBACK, authority=None, bind_options=""):
     text = re.sub(r"bind :8883(.*)", rf"bind {host}:{port}\1 {bind_options}", text)
     text = re.sub(r" check-ssl ca-file \S+|.*server c0[23] .*", "", text)
     text = text.replace("10.0.0.1:8883 port 8080", f"{broker.endpoint.url_host} port {broker.http[1]}")
-    (folder / "haproxy.cfg").write_text(text)
+    (folder / "haproxy.cfg").write_text(change(text))
 
     def is_up():
         with socket.socket() as probe:
@@ -80,3 +80,14 @@ def haproxy(folder, broker, *, host=LOOPBACK, authority=None, bind_options=""):
 
     with running("haproxy", "-db", "-q", "-n", "100", "-f", folder / "haproxy.cfg", is_up=is_up):
         yield Endpoint("tls" if authority else "tcp", host, port)
+
+
+@contextlib.contextmanager
+def haproxy_with_probed_port(folder, broker, host=LOOPBACK):
+    """Yields the shipped port, and the manual's port for clients without a keep-alive."""
+    (port,) = free_ports(1)
+    (block,) = Examples("load-balancer.md")["frontend mqtt-probed"]
+    # before the shipped port, so that it is bound when that one answers
+    frontend = block.replace(":8884", f"{host}:{port}").text
+    with haproxy(folder, broker, host=host, change=lambda text: text.replace("listen mqtt", f"{frontend}\nlisten mqtt")) as front:
+        yield front, Endpoint("tcp", host, port)

@@ -17,8 +17,8 @@ from harness import DEADLINE, V5, Deadline, certificates, unique
 from harness.namespaces import Namespaces
 from harness.quic import Connection
 from harness.transport import LOOPBACK, listener
-from harness.wire import Wire, will_of
-from transports.proxies import haproxy, nginx
+from harness.wire import CONNACK, Wire, connect, will_of
+from transports.proxies import haproxy, haproxy_with_probed_port, nginx
 
 # Linux ends a connection that does not answer the broker's probes after 135 s.
 SLEEP_SECONDS = 150
@@ -31,11 +31,12 @@ def connected(to, keep_alive, opened=None, **settings):
     return wire
 
 
-def timer_of(broker, wire):
-    """The kind of the kernel's timer on the broker's end of a connection."""
-    ends = [f":{broker.port:04X}", f":{wire.socket.getsockname()[1]:04X}"]
+def timer_of(server, wire):
+    """The kind of the kernel's timer on the server's end of a connection, and the seconds that it has left."""
+    ends = [f":{server.port:04X}", f":{wire.socket.getsockname()[1]:04X}"]
     rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
-    return next((row[5][:2] for row in rows if [row[1][-5:], row[2][-5:]] == ends and row[3] == "01"), None)
+    timer = next((row[5] for row in rows if [row[1][-5:], row[2][-5:]] == ends and row[3] == "01"), "??:0")
+    return timer[:2], int(timer[3:], 16) / os.sysconf("SC_CLK_TCK")
 
 
 @pytest.mark.parametrize(("keep_alive", "timer"), [(0, KEEP_ALIVE_TIMER), (60, "00"), (1200, "00")])
@@ -44,30 +45,43 @@ def test_only_a_client_without_a_keep_alive_is_probed(spawn, keep_alive, timer):
     with contextlib.closing(connected(broker, keep_alive)) as wire:
         deadline = Deadline(f"the timer is {timer}")
         # CONNACK has a retransmission timer until it is acknowledged
-        while timer_of(broker, wire) != timer:
+        while timer_of(broker, wire)[0] != timer:
             deadline.pause()
+
+
+@pytest.mark.full
+def test_haproxy_probes_as_late_as_linux_allows_except_on_the_manuals_second_port(spawn, tmp_path):
+    broker = spawn(listeners=[("proxy2", listener("proxy2"))])
+    with haproxy_with_probed_port(tmp_path, broker) as fronts:
+        for front, idle in zip(fronts, (9 * 3600, 60), strict=True):
+            with contextlib.closing(connected(front, 0)) as wire:
+                deadline = Deadline("the timer is that of the probes")
+                while (timer := timer_of(front, wire))[0] != KEEP_ALIVE_TIMER:
+                    deadline.pause()
+                assert idle - 2 * DEADLINE < timer[1] <= idle
 
 
 @pytest.mark.full
 @pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 def test_a_device_may_switch_its_radio_off(spawn, tmp_path):
-    """Directly and behind the shipped HAProxy settings. A client with a keep-alive of 0 is the control."""
+    """Directly and behind the shipped HAProxy settings. Clients with a keep-alive of 0 are the control."""
     with contextlib.closing(Namespaces(2)) as network, contextlib.ExitStack() as stack:
         with network.inside(0):
             direct = listener("tcp") | {"address": f"{network.host(0)}:0"}
             broker = spawn(listeners=[("proxy2", listener("proxy2")), ("tcp", direct)])
-            front = stack.enter_context(haproxy(tmp_path, broker, host=network.host(0)))
+            front, probed = stack.enter_context(haproxy_with_probed_port(tmp_path, broker, network.host(0)))
             watcher = connected(broker, 0)
             watcher.subscribe("wills/#")
         with network.inside(1):
             sleepers = [connected(to, 1200, will=will_of(V5, "wills/sleeper", b"")) for to in (broker.endpoints[1], front)]
-            stack.callback(connected(broker.endpoints[1], 0, will=will_of(V5, "wills/probed", b"")).close)
+            for to in (broker.endpoints[1], probed):
+                stack.callback(connected(to, 0, will=will_of(V5, "wills/probed", b"")).close)
         for sleeper in sleepers:
             sleeper.expect_alive()
         time.sleep(1)
         network.cut(0, 1)
         time.sleep(SLEEP_SECONDS)
-        assert watcher.expect_message().topic == "wills/probed"
+        assert [watcher.expect_message().topic for _ in range(2)] == ["wills/probed"] * 2
         network.heal()
         for wire in (*sleepers, watcher):
             wire.expect_alive()
@@ -152,6 +166,42 @@ def test_progress_does_not_keep_a_handshake_for_ever(spawn):
         Handshake(broker, pause=0.2)
     # the broker is never early
     assert time.monotonic() - began >= 12
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("transport", ["tcp", "proxy2", "ws", "tls"])
+@pytest.mark.parametrize("will_bytes", [100, 60_000])
+def test_a_connect_that_makes_progress_gets_in(spawn, transport, will_bytes):
+    broker = spawn(conf="mqtt: {limits: {connect-timeout: 2s}}", listeners=[(transport, listener(transport))], shards=2)
+    packet = connect(V5, unique("c"), will=will_of(V5, "wills/slow", bytes(will_bytes)))
+    step = len(packet) // 15
+    with contextlib.closing(Wire(broker, V5)) as wire:
+        for at in range(0, len(packet), step):
+            time.sleep(0.3)
+            wire.send(packet[at : at + step])
+        assert wire.expect(CONNACK).reason == 0
+        wire.expect_alive()
+
+
+@pytest.mark.full
+def test_slow_connects_have_the_room_and_the_bound_of_slow_handshakes(spawn):
+    block = listener("tcp") | {"max-connections": 16}
+    broker = spawn(conf="mqtt: {limits: {connect-timeout: 2s}}", listeners=[("tcp", block)], shards=2)
+    began = time.monotonic()
+    callers, lifetimes = [broker.endpoint.connect((f"127.0.1.{number + 1}", 0)) for number in range(8)], []
+    for byte in connect(V5, "c" * 200):
+        for caller in list(callers):
+            try:
+                caller.sendall(bytes([byte]))
+            except ConnectionError:
+                lifetimes.append(time.monotonic() - began)
+                callers.remove(caller)
+                caller.close()
+        if not callers:
+            break
+        time.sleep(0.2)
+    # the broker is never early
+    assert [lifetime >= 12 for lifetime in lifetimes] == [False] * 4 + [True] * 4
 
 
 @pytest.mark.full

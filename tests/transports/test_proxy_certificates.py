@@ -6,6 +6,9 @@ import struct
 
 import pytest
 import yaml
+from cryptography import x509
+from cryptography.x509.name import _ASN1Type
+from cryptography.x509.oid import NameOID
 
 from docs.examples import Examples
 from harness import V5, certificates, unique
@@ -27,7 +30,7 @@ def start(folder, auth=None, /, **keys):
     (own,) = settings.pop("mqtt")["listeners"]
     own |= listener("tcp") | {"proxy-protocol-from": [TRUSTED, OTHER]} | keys
     settings["auth"] |= {"way": 1, "datasource": "file", "conf-path": str(folder / "users.yml"), **(auth or {})}
-    return SpawnedBroker(conf=yaml.safe_dump(settings), listeners=[(own["kind"], own)], shards=2)
+    return SpawnedBroker(conf=yaml.safe_dump(settings), listeners=[(own["kind"], own)], shards=2, level="info")
 
 
 @pytest.fixture(scope="module")
@@ -83,7 +86,12 @@ def test_otherwise_the_password_counts(broker, header):
     assert [user_of(behind(broker, **header), password) for password in (b"guess", b"pw")] == [None, "ann"]
 
 
-@pytest.mark.parametrize("name", [b"", b"a\0b", b"\xff"])
+def test_the_log_says_that_the_header_lacks_the_name(broker):
+    assert user_of(behind(broker, tls(names=[]))) is None
+    broker.await_line("sent no common name", "send-proxy-v2-ssl-cn")
+
+
+@pytest.mark.parametrize("name", [b"", b"a\0b", b"\xff", "client".encode("utf-16-be")])
 def test_a_name_that_is_no_user_name_is_refused(broker, name):
     assert user_of(behind(broker, tls(names=[name])), b"pw") is None
 
@@ -122,3 +130,31 @@ def test_haproxy_names_only_the_certificates_that_it_has_verified(broker, tmp_pa
         assert user_of(through("client")) == "client"
         for certificate in (None, "revoked", "expired", "stranger"):
             assert [user_of(through(certificate), password) for password in (b"guess", b"pw")] == [None, "ann"], certificate
+
+
+@pytest.mark.full
+def test_the_log_names_a_forgotten_cn_in_haproxy(tmp_path):
+    authority = certificates.authority()
+    with contextlib.ExitStack() as stack:
+        stack.callback((own := start(tmp_path)).stop)
+        forgetful = haproxy(tmp_path, own, authority=authority, change=lambda text: text.replace("-ssl-cn", "-ssl"))
+        front = stack.enter_context(forgetful)
+        assert user_of(authority.context("client").wrap_socket(front.connect(), server_hostname=LOOPBACK)) is None
+        own.await_line("sent no common name", "send-proxy-v2-ssl-cn")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("kind", ["PrintableString", "T61String", "BMPString", "UniversalString"])
+def test_a_name_behind_haproxy_gives_its_user_or_a_refusal_with_the_cause(tmp_path, kind):
+    authority = certificates.write_all(tmp_path)
+    authority.change_subject("client", x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "client", _ASN1Type[kind])]))
+    (folder := tmp_path / "proxy").mkdir()
+    with contextlib.ExitStack() as stack:
+        stack.callback((own := start(tmp_path)).stop)
+        front = stack.enter_context(haproxy(folder, own, authority=authority))
+        user = user_of(authority.context("client").wrap_socket(front.connect(), server_hostname=LOOPBACK), b"pw")
+        if kind in {"PrintableString", "T61String"}:
+            assert user == "client"
+        else:
+            assert user is None
+            own.await_line("such as a BMPString")

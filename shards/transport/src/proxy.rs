@@ -347,6 +347,9 @@ const CLIENT_TLS: u8 = 1;
 const CLIENT_CERTIFICATE: u8 = 2 | 4;
 /// Begins what stands for a certificate that only the proxy has seen. A real one is DER, and begins with 0x30.
 const NAME_PREFIX: &[u8] = b"CN=";
+/// Stands for a certificate that a proxy has verified, but not named. It proves nothing.
+#[doc(hidden)]
+pub const UNNAMED_CERTIFICATE: &[u8] = b"CN?";
 
 /// What stands for the client's certificate, if `header` says that one was both shown and verified (section 2.2.6).
 /// `header` is one that [`parse`] has accepted.
@@ -363,9 +366,13 @@ pub(crate) fn verified_certificate(header: &[u8]) -> Option<Box<[u8]>> {
     else {
         return None;
     };
-    let name = only_extension(details, EXTENSION_COMMON_NAME)?;
-    (client & CLIENT_TLS != 0 && client & CLIENT_CERTIFICATE != 0)
-        .then(|| [NAME_PREFIX, name].concat().into())
+    if client & CLIENT_TLS == 0 || client & CLIENT_CERTIFICATE == 0 {
+        return None;
+    }
+    Some(match only_extension(details, EXTENSION_COMMON_NAME) {
+        Some(name) => [NAME_PREFIX, name].concat().into(),
+        None => UNNAMED_CERTIFICATE.into(),
+    })
 }
 
 /// The common name, if a client's `certificate` is only what a proxy has said of it.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::namespace;
+use corqtt_port::auth::Identity;
 use corqtt_settings::{CertificateTenant, CertificateUser};
 use corqtt_transport::proxy;
 use x509_parser::certificate::X509Certificate;
@@ -12,6 +13,21 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::refusal::Refusal;
+
+/// Removes a certificate that a proxy has not named, so that the client logs in as one without. Returns whether there was one.
+pub(super) fn remove_unnamed(client: &mut Identity) -> bool {
+    let is_unnamed = |shown: &mut Box<[u8]>| **shown == *proxy::UNNAMED_CERTIFICATE;
+    client.certificate.take_if(is_unnamed).is_some()
+}
+
+/// Adds to the refusal of such a client why its certificate has not counted.
+pub(super) fn explain_unnamed(refusal: &Refusal) -> Refusal {
+    let cause = format!(
+        "{}; the load balancer has verified a certificate, but sent no common name: HAProxy needs send-proxy-v2-ssl-cn, and the certificate a CN",
+        refusal.cause()
+    );
+    Refusal::new(refusal.reason, cause)
+}
 
 /// The user name that `auth.certificate-user` selects; `None` if that setting is off.
 ///
@@ -24,7 +40,7 @@ pub(super) fn user(der: &[u8], from: CertificateUser) -> Result<Option<Arc<str>>
         CertificateUser::AlternativeName => (dns_name, "DNS name"),
     };
     let name = match proxy::common_name(der).filter(|_| from == CertificateUser::CommonName) {
-        Some(name) => String::from_utf8(name.to_vec()).map_err(|_| "the name is not UTF-8"),
+        Some(name) => proxied_name(name),
         None => find(&parse(der)?),
     };
     let cause = match name {
@@ -77,6 +93,17 @@ pub(super) fn is_user_name(name: &str) -> bool {
 
 /// A name, or why there is none.
 type Name = Result<String, &'static str>;
+
+/// HAProxy passes on the bytes of a common name without their string type. A guess at the type could turn one user's name into
+/// another's. A NUL shows two or four bytes to a character.
+fn proxied_name(bytes: &[u8]) -> Name {
+    let name = str::from_utf8(bytes)
+        .ok()
+        .filter(|name| !name.contains('\0'));
+    name.map(str::to_owned).ok_or(
+        "the load balancer has passed on a name that is not UTF-8 text, such as a BMPString; issue it as a UTF8String, or let the broker end TLS",
+    )
+}
 
 /// The first common name, as in mosquitto.
 fn common_name(certificate: &X509Certificate<'_>) -> Name {

@@ -93,8 +93,14 @@ impl Chain {
         if let (Some(_), Action::Publish(topic)) = (own, &mut question.wish) {
             *topic = namespace::written(own, topic).into();
         }
+        let is_unnamed = certificate::remove_unnamed(&mut question.identity);
         let decided = match question.wish {
-            Action::Connect { .. } | Action::Continue { .. } => self.log_in(shard, &question).await,
+            Action::Connect { .. } | Action::Continue { .. } => {
+                match self.log_in(shard, &question).await {
+                    Err(refusal) if is_unnamed => Err(certificate::explain_unnamed(&refusal)),
+                    decided => decided,
+                }
+            }
             _ => {
                 let reviewed = self.review(question, source, own.map(namespace::tenant));
                 reviewed.await.map(Decision::from)
