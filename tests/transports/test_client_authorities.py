@@ -66,6 +66,7 @@ def test_old_roots_without_constraints_are_cas(site, tmp_path):
     assert admits("of-first") and admits("of-usage")
 
 
+@pytest.mark.full
 def test_a_path_length_is_obeyed(site, tmp_path):
     root = Authority(tmp_path, "root", "root", extensions=[constraints(path_length=1)])
     issuing = Authority(tmp_path, "issuing", "issuing", issuer=root)
@@ -79,6 +80,7 @@ def test_a_path_length_is_obeyed(site, tmp_path):
         broker.await_line("longer than the pathlen")
 
 
+@pytest.mark.full
 def test_the_log_names_a_critical_extension(site, tmp_path):
     policies = x509.CertificatePolicies([x509.PolicyInformation(x509.ObjectIdentifier("2.23.140.1.2.1"), None)])
     Authority(tmp_path, "device", "device", issuer=Authority(tmp_path, "root", "root"), extensions=[policies])
