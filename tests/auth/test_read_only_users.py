@@ -14,6 +14,7 @@ from auth.test_files import passwd
 from cluster.sessions import attempt
 from harness import DEADLINE, V5, unique
 from harness.broker import binary
+from harness.login import PASSWORD, dashboard_command, try_login
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="a read-only mount needs root")
 
@@ -80,9 +81,14 @@ def test_a_rollback_applies_at_a_restart_and_unchanged_files_undo_nothing(nodes)
     nodes.expect(SECOND, 3, 0, 1, 2)
 
 
-def test_a_single_broker_goes_back_to_the_file_of_init(spawn, tmp_path):
+@pytest.fixture
+def users_of_init(tmp_path):
     subprocess.run([binary(), "init", tmp_path / "site", "c01=127.0.0.1"], check=True, capture_output=True, timeout=DEADLINE)
-    file = tmp_path / "site/c01/users/mqtt.yml"
+    return tmp_path / "site/c01/users"
+
+
+def test_a_single_broker_goes_back_to_the_file_of_init(spawn, users_of_init):
+    file = users_of_init / "mqtt.yml"
     first = file.read_text()
     conf = yaml.safe_dump({"auth": {"way": 1, "datasource": "file", "conf-path": str(file)}})
     broker = spawn(conf=conf, prefix=read_only(file.parent))
@@ -99,3 +105,35 @@ def test_a_single_broker_goes_back_to_the_file_of_init(spawn, tmp_path):
     assert admits_ann()
     file.write_text(first)
     assert not admits_ann()
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["reload", "restart"])
+def test_the_dashboards_users_go_back_to_the_file_of_init(spawn, tmp_path, users_of_init, restarts):
+    file = users_of_init / "dashboard.json"
+    first, first_password = file.read_text(), (tmp_path / "site/admin.password").read_text().strip()
+    conf = yaml.safe_dump({"dashboard": {"users-file": str(file)}})
+
+    def start():
+        return spawn(conf=conf, arguments=[f"--storage-path={tmp_path / 'store'}"], prefix=read_only(file.parent))
+
+    def admitted():
+        logins = [("admin", first_password), ("admin", PASSWORD), ("ann", PASSWORD)]
+        return [try_login(broker, *login).status == 200 for login in logins]
+
+    def apply():
+        if restarts:
+            broker.stop()
+            return start()
+        mark = broker.log_mark()
+        broker.reload()
+        broker.await_line("users", "of=dashboard", since=mark)
+        return broker
+
+    broker = start()
+    for name in ("admin", "ann"):
+        dashboard_command("passwd", file, name, stdin=PASSWORD)
+    broker = apply()
+    assert admitted() == [False, True, True]
+    file.write_text(first)
+    broker = apply()
+    assert admitted() == [True, False, False]

@@ -267,7 +267,7 @@ pub(super) fn check_folder(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Whether this process may not replace the file, as in a Kubernetes Secret. A full disk does not count.
-pub(super) fn is_read_only(path: &Path) -> bool {
+pub fn is_read_only(path: &Path) -> bool {
     let path = behind_links(path);
     let folder = access(directory_of(&path), Access::WRITE_OK);
     matches!(folder, Err(Errno::ROFS | Errno::ACCESS | Errno::PERM))

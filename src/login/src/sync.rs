@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use corqtt_auth::passwd::is_read_only;
 use corqtt_auth::{OldFile, log_users};
 use corqtt_cluster::Proposer;
 use corqtt_platform::blocking::blocking;
@@ -136,7 +137,7 @@ impl AccountSync {
         {
             account_sync.file = Some(Vec::new());
         }
-        account_sync.ignore_if_old();
+        account_sync.ignore_if_old(is_read_only(&account_sync.users_file));
         account_sync.publish();
         Ok(account_sync)
     }
@@ -200,8 +201,9 @@ impl AccountSync {
     }
 
     /// Takes a newly read file that nobody has edited as imported already, so that the users stay as they are. A file of another
-    /// broker, none of whose passwords is known here, is no old copy.
-    fn ignore_if_old(&mut self) {
+    /// broker, none of whose passwords is known here, is no old copy. Nor is a read-only file: the broker has written nothing
+    /// into it, so each of its changes is the operator's, even one that goes back to an earlier version.
+    fn ignore_if_old(&mut self, is_read_only: bool) {
         let State {
             accounts, imported, ..
         } = &mut self.state;
@@ -212,7 +214,10 @@ impl AccountSync {
             return;
         }
         self.old_file.take_if(|file| file.rewritten_at.is_none());
-        if self.mark == Mark::Unedited && file.iter().any(|user| accounts.knows(user)) {
+        if !is_read_only
+            && self.mark == Mark::Unedited
+            && file.iter().any(|user| accounts.knows(user))
+        {
             imported.clone_from(file);
             if *file != accounts.users() {
                 let (path, rewritten_at) = (self.users_file.clone(), None);
@@ -238,14 +243,15 @@ impl AccountSync {
 
     async fn read_file(&mut self) -> anyhow::Result<bool> {
         let path = self.users_file.clone();
-        let read = blocking(move || users::read(&path)).await;
+        let (read, is_read_only) =
+            blocking(move || (users::read(&path), is_read_only(&path))).await;
         let was_bad = std::mem::replace(&mut self.is_file_bad, read.is_err());
         let (file, mark) = read?.unzip();
         let accounts = self.current();
         let before = std::mem::replace(&mut self.file, file);
         self.mark = mark.unwrap_or_default();
         if before != self.file {
-            self.ignore_if_old();
+            self.ignore_if_old(is_read_only);
             self.log_changes(&accounts);
         }
         self.publish();
