@@ -122,6 +122,28 @@ def test_the_same_edits_in_quick_succession_on_all_nodes_all_count(nodes):
             assert decision["allowed"], (number, place)
 
 
+class NodesWithOneFile(Nodes):
+    """As in configs/docker/compose.yml."""
+
+    def file(self, _place):
+        return super().file(0)
+
+
+@pytest.mark.full
+def test_nodes_that_share_one_file_take_changes_without_a_warning(tmp_path):
+    with contextlib.closing(NodesWithOneFile(tmp_path, {"ann": "first"})) as nodes:
+        for place, name in enumerate(("bob", "carol", "dave")):
+            nodes.api(place).post(USERS, {"username": name, "password": "first", "allow": True})
+            nodes.api(place).post(f"{USERS}/{name}/acl", {"topic": "#", "access": 3})
+            assert nodes.admits((place + 1) % 3, name, "first")
+        nodes.api().delete(f"{USERS}/bob")
+        assert list(yaml.safe_load(nodes.file(0).read_text())["users"]) == ["ann", "carol", "dave"]
+        for place in range(3):
+            # the reload's line comes behind any warning
+            nodes.reload(place)
+            assert [line for line in list(nodes[place].lines) if "WARN" in line and "users" in line] == []
+
+
 @pytest.mark.full
 def test_ten_thousand_new_users_reach_all_nodes(nodes):
     users = yaml.safe_load(nodes.first_text)["users"]

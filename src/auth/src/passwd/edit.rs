@@ -117,12 +117,13 @@ fn apply(
     Ok((entry, text.map_err(|error| unsupported(&error))?))
 }
 
-/// Returns false if the file no longer holds `text`, and is left alone.
+/// Replaces `text` by `new`, and returns whether the file holds `new` now. Nodes that share the file all write the same `new`.
 pub(crate) fn replace_if_unchanged(path: &Path, text: &str, new: &str) -> anyhow::Result<bool> {
     let cannot_write = || format!("cannot write {}", path.display());
     let _lock = lock(path).with_context(cannot_write)?;
-    if side_file::read_commented(path, Comments::Yaml).with_context(cannot_write)? != text {
-        return Ok(false);
+    let found = side_file::read_commented(path, Comments::Yaml).with_context(cannot_write)?;
+    if found != text {
+        return Ok(found == new);
     }
     replace(path, new).with_context(cannot_write)?;
     Ok(true)
