@@ -7,7 +7,7 @@ mod size;
 
 use std::time::{Duration, SystemTime};
 
-pub use self::search::Search;
+pub use self::search::{Rounds, Search};
 pub use self::size::SizeLimit;
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);

@@ -4,8 +4,11 @@
 //! A refused message becomes a *suspect*, and the search goes on behind it. Once a later message is accepted, the suspect is
 //! sent alone, and set aside if it is refused again. After many refusals in a row, only a sample of the rest is tried.
 
+mod rounds;
+
 use std::collections::{HashSet, VecDeque};
 
+pub use self::rounds::Rounds;
 use super::{Answer, Verdict, judge};
 
 /// After a refusal, the next request has at least so many messages. Beginning one costs about as much as these.
@@ -92,11 +95,7 @@ impl Search {
         self.latest_accepted = self.latest_accepted.max(self.sent.last().copied());
         self.forget_sent();
         if self.is_suspect_sent || self.sample.take().is_some() {
-            // the receiver has changed, or the suspicion was wrong, so the others may pass together
-            self.rest.extend(self.suspects.drain(..).map(|(at, _)| at));
-            self.rest.make_contiguous().sort_unstable();
-            (self.step, self.sample) = (STEP_MIN, None);
-            self.planned.clear();
+            self.acquit_suspects();
         } else if self.planned.is_empty() {
             self.step = self.kinds.len().min(2 * self.step);
         }
@@ -162,6 +161,14 @@ impl Search {
         sample
     }
 
+    /// The receiver has changed, or the suspicion was wrong, so the suspects may pass together.
+    fn acquit_suspects(&mut self) {
+        self.rest.extend(self.suspects.drain(..).map(|(at, _)| at));
+        self.rest.make_contiguous().sort_unstable();
+        (self.step, self.sample) = (STEP_MIN, None);
+        self.planned.clear();
+    }
+
     fn add_suspect(&mut self, at: usize, is_refused_alone: bool) {
         let index = self.suspects.partition_point(|(other, _)| *other < at);
         self.suspects.insert(index, (at, is_refused_alone));
@@ -185,11 +192,11 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Default, PartialEq)]
-    struct Outcome {
-        accepted: Vec<usize>,
-        set_aside: Vec<usize>,
-        waiting: Vec<usize>,
-        requests: usize,
+    pub(super) struct Outcome {
+        pub(super) accepted: Vec<usize>,
+        pub(super) set_aside: Vec<usize>,
+        pub(super) waiting: Vec<usize>,
+        pub(super) requests: usize,
     }
 
     fn play(mut search: Search, has_hints: bool, is_bad: impl Fn(usize) -> bool) -> Outcome {
@@ -218,6 +225,10 @@ mod tests {
 
     #[test]
     fn only_a_bad_message_before_an_accepted_one_is_set_aside() {
+        check_verdicts(|search, has_hints, is_bad| play(search, has_hints, is_bad));
+    }
+
+    pub(super) fn check_verdicts(play: impl Fn(Search, bool, &dyn Fn(usize) -> bool) -> Outcome) {
         for seed in 0..600 {
             let (count, share) = (
                 1 + draw(seed, 0) % 400,
@@ -226,7 +237,7 @@ mod tests {
             let is_bad = |at: usize| draw(seed, at + 1) % 100 < share;
             let mut search = Search::new(vec![0; count], seed as usize);
             search.suspect(|at| seed % 5 == 0 && at % 7 == 0);
-            let outcome = play(search, seed % 4 < 2, is_bad);
+            let outcome = play(search, seed % 4 < 2, &is_bad);
             let end = outcome.accepted.last().map_or(0, |latest| latest + 1);
             let (bad, good): (Vec<_>, Vec<_>) = (0..end).partition(|at| is_bad(*at));
             assert_eq!(
