@@ -755,6 +755,9 @@ events:
       # column with a time; a row replaces the one with the same unique columns, unless that is later
       # takes a text; default: none
       #keep-last-by:
+      # with keep-last-by: a column keeps its value if the message has none for it, or null
+      # takes true or false
+      #merge: false
     #influxdb:
       # the server, as https://HOST:8086
       # takes a URL that begins with http:// or https://; default: none

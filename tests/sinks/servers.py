@@ -106,6 +106,9 @@ class Measurement:
 class Version2(http.server.ThreadingHTTPServer):
     """Holds requests to the documents of `/api/v2/write`, and passes their bodies to InfluxDB 1.6, which lacks that route."""
 
+    # a sink sends several requests at a time
+    request_queue_size = 128
+
     def __init__(self, influx=None):
         super().__init__((LOOPBACK, 0), Version2Handler)
         self.influx, self.port = influx, self.server_address[1]

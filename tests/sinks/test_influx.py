@@ -3,7 +3,12 @@
 
 import contextlib
 import json
+import re
+import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+
+import pytest
 
 from auth.databases import DATABASE
 from sinks.servers import TOKEN, Version2
@@ -65,6 +70,47 @@ def test_a_partial_write_costs_only_the_points_at_fault(start, measurement):
     parts = ["field type conflict", "field type conflict", "no JSON object", "not UTF-8"] * 15 + ["status 413"]
     for letter, part in zip(site.letters(), parts, strict=True):
         assert part in letter["reason"]
+
+
+class Version3:
+    """Answers as the source of InfluxDB 3 Core does: it refuses a whole request at once, and names no line.
+
+    It accepts one only at the next flush of its log. Here the good and the bad points have the same fields.
+    """
+
+    def __init__(self, flush_seconds):
+        self.flush_seconds, self.lock = flush_seconds, threading.Lock()
+        self.points, self.flushes = set(), set()
+
+    def __call__(self, lines):
+        if b"value=-" in lines or not lines:
+            return 400, "write buffer error: parsing for line protocol failed", {}
+        flush, passed = divmod(time.monotonic(), self.flush_seconds)
+        time.sleep(self.flush_seconds - passed)
+        with self.lock:
+            self.points.update(map(int, re.findall(rb"value=(\d+)", lines)))
+            self.flushes.add(flush)
+        return 204, None, {}
+
+
+@pytest.mark.full
+def test_a_server_that_answers_once_a_second_takes_more_than_100_messages_each_time(start):
+    with contextlib.closing(Version2()) as front:
+        front.answer = lambda _: (503, "starting", {})
+        site, server = start(front.sink()), Version3(flush_seconds=1)
+        flood(site.broker, [b"-1" if number % 100 == 50 else b"%d" % number for number in range(2000)])
+        front.answer = server
+        site.drain()
+    assert (len(server.points), len(site.letters())) == (1980, 20)
+    assert len(server.flushes) < 20
+
+
+def test_the_last_of_the_messages_that_are_one_point_stays_despite_refusals(start, measurement):
+    site = start(measurement.sink(time="payload.t as epoch-s"))
+    for documents in ([{"t": 0, "n": 0}], [{"t": 1 + n // 100, "n": "warm" if n % 100 == 50 else n} for n in range(300)]):
+        flood(site.broker, [json.dumps(each).encode() for each in documents])
+        site.drain()
+    assert ([point["n"] for point in measurement.rows()], len(site.letters())) == ([0, 99, 199, 299], 3)
 
 
 def test_a_wrong_password_and_a_missing_database_make_messages_wait(start, measurement):

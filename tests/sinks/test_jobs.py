@@ -116,6 +116,25 @@ def test_only_some_messages_and_items_are_written(start, new_table):
     until(site.report, lambda report: report["out"]["skipped"]["no-rule"] == 5, "the others are counted")
 
 
+def test_json_that_only_cannot_read_is_a_dead_letter(start, new_table):
+    table = new_table("n real")
+    site = start(table.sink({"n": "payload.n"}, only={"has": ["payload.n"], "equals": {"topic.2": "a"}}))
+    broken = [b'{"n": 1, "m": NaN}', b'{"n": 2, "unit": "\xb0C"}', b'{"n": 3}\0']
+    send(site, *broken, b"online", {"m": 1}, {"n": 4})
+    send(site, *broken, topic="plant/unwanted")
+    assert tuples(table.rows()) == [(4,)]
+    reasons = [letter["reason"].split(":")[0] for letter in site.letters()]
+    assert reasons == [f"the payload is not {what}" for what in ("JSON", "UTF-8", "JSON")]
+    assert site.report()["out"]["skipped"]["no-rule"] == 5
+
+
+def test_a_time_with_an_exponent_is_exact(start, new_table):
+    table = new_table("time timestamptz")
+    site = start(table.sink({"time": "item.t as epoch-s"}, each="senml"))
+    send(site, b'[{"bt": 1.276020076001e+09, "v": 1}, {"t": -5e-3, "v": 1}]')
+    assert tuples(table.rows()) == [("2010-06-08T18:01:16.001+00:00",), ("2010-06-08T18:01:15.996+00:00",)]
+
+
 def test_the_measurement_and_the_field_are_named_by_the_topic(start, measurement):
     site = start(measurement.sink(more={"measurement": "topic.2"}, tags={"site": "constant.hall"}, **{"field-name": "topic.-1"}))
     for topic in (f"plant/{measurement.name}/a b=1,c", "plant//x", f"plant/{measurement.name}/"):
@@ -171,6 +190,7 @@ def test_clearing_a_retained_message_gives_no_row(start, new_table):
         site.publish("plant/a", payload, retain=True)
     site.drain()
     assert (table.rows(), site.letters()) == ([{"n": 1}], [])
+    assert site.report()["out"]["skipped"]["no-rule"] == 1
 
 
 @pytest.mark.parametrize("version", [V5, V311])
@@ -189,6 +209,7 @@ def test_a_bridge_that_reconnects_repeats_no_retained_reading(start, spawn, new_
         for payload in (b"1", b"2"):
             sensor.publish("plant/a", payload, qos=1, retain=True)
         until(lambda: tuples(table.rows()), [(1,), (1,), (2,)].__eq__, "one row for each reading")
+        assert site.report()["out"]["skipped"]["duplicate"] == 3
 
 
 def test_no_member_of_a_payload_passes_for_a_tag(start, measurement):

@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from harness import V5, wire
-from harness.backup import url
+from harness.backup import corqtt, url
 from harness.ctl import Ctl
 from sinks.site import operator, settings, until
 from tenants.site import TENANTS, door, listeners, received
@@ -124,6 +124,18 @@ def test_ctl_lists_sinks_and_tries_a_message(start, new_table, measurement, tmp_
     assert "does not exist" in ctl.run("sinks", "try", "readings", "plant/a", "1").stderr
 
 
+@pytest.mark.parametrize("database", ["table", "measurement"])
+def test_a_space_behind_a_password_is_named(request, start, database):
+    target = request.getfixturevalue(database)
+    password = target.password_file.read_text().strip()
+    target.password_file.write_text(f"{password} \n")
+    site = start(target.sink(columns=WHO) if database == "table" else target.sink())
+    site.await_problem("begins or ends with a space")
+    site.broker.await_line("WARN", target.password_file.name, "begins or ends with a space")
+    assert password.encode() not in (checked := corqtt("--check", "--conf", site.broker.conf))
+    assert b"begins or ends with a space" in checked
+
+
 POSTGRES, INFLUX = {"postgresql": {"url": "postgresql://u:hush@h/d"}}, {"influxdb": {"url": "http://h", "database": "d"}}
 
 
@@ -142,6 +154,7 @@ POSTGRES, INFLUX = {"postgresql": {"url": "postgresql://u:hush@h/d"}}, {"influxd
         (POSTGRES | {"only": {"has": ["temperature"]}}, "is no source"),
         ({"postgresql": {"url": "postgresql://u@h/d", "unique": ["sensor"]}}, "add it to columns"),
         ({"postgresql": {"url": "postgresql://u@h/d", "keep-last-by": "time"}}, "needs postgresql.unique"),
+        ({"postgresql": {"url": "postgresql://u@h/d", "unique": ["topic"], "merge": True}}, "needs postgresql.keep-last-by"),
         ({"influxdb": INFLUX["influxdb"] | {"line-protocol": True}, "each": "payload"}, "with line-protocol"),
         (POSTGRES | {"time-zone": "Mars/Base"}, "Mars/Base"),
         ({"postgresql": {"url": "postgresql://u:hush@h/d?sslmode=always"}}, "sslmode is one of"),

@@ -71,6 +71,7 @@ impl Shard {
         };
         // an empty one only clears the retained message
         if is_replay || message.retain && message.payload.bytes.is_empty() {
+            self.node.sink_omissions().count(topics, is_replay);
             return intents;
         }
         let node_rank = self.node.node_rank().load(Relaxed);

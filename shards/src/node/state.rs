@@ -17,7 +17,7 @@ use crate::node::group_settings::{DeclaredGroup, GroupSettings};
 use crate::node::holders::Holders;
 use crate::node::log_rate::Lines;
 use crate::node::shares::Shares;
-use crate::sinks::Capture;
+use crate::sinks::{Capture, Omissions};
 use crate::socket::slow_handshakes::SlowHandshakes;
 use crate::tenants::Tenants;
 
@@ -43,6 +43,7 @@ pub struct NodeState {
     /// The proxies that verify client certificates, each range with the index of its listener.
     certificate_proxies: Vec<(u16, Network)>,
     pub(crate) sinks: Vec<Capture>,
+    sink_omissions: Omissions,
     pub(crate) groups: GroupSettings,
 }
 
@@ -80,6 +81,7 @@ impl NodeState {
             reverse_proxies: Vec::new(),
             certificate_proxies: Vec::new(),
             sinks: Vec::new(),
+            sink_omissions: Omissions::default(),
             groups: GroupSettings::default(),
         }
     }
@@ -135,6 +137,11 @@ impl NodeState {
     #[must_use]
     pub fn with_sinks(self, sinks: Vec<Capture>) -> Self {
         Self { sinks, ..self }
+    }
+
+    #[doc(hidden)]
+    pub const fn sink_omissions(&self) -> &Omissions {
+        &self.sink_omissions
     }
 
     #[doc(hidden)]

@@ -2,11 +2,13 @@
 //! The shard's part of sinks. docs/internals/sinks.md has the design.
 
 pub(crate) mod capture;
+mod omissions;
 pub(crate) mod replays;
 pub(crate) mod stamp;
 
 pub use self::capture::Capture;
 pub(crate) use self::capture::Captures;
+pub use self::omissions::{Omissions, Omitted};
 pub use self::stamp::{Id, Stamped};
 
 /// The start of the client id of a sink's session. No bridge has a name with `$`.

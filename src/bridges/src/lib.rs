@@ -58,6 +58,7 @@ pub use self::host::Host;
 use self::letters::Resend;
 use self::order::Order;
 pub use self::removal::IsElsewhere;
+use self::status::Skip;
 use self::removal::Wanted;
 use self::status::Status;
 pub use self::status::{BridgeKind, BridgeReport, BridgeState, BridgeTraffic};
@@ -202,6 +203,12 @@ impl MqttBridges {
                 report.queued = (session.details.queued + session.details.inflight) as u64;
                 report.queued_bytes = session.queued_bytes as u64;
                 report.queue_dropped = session.details.dropped;
+            }
+            if let Some(omitted) = self.host.node_state.sink_omissions().of(&report.session) {
+                report.outbound.add_skipped(Skip::NoRule, omitted.clearing);
+                report
+                    .outbound
+                    .add_skipped(Skip::Duplicate, omitted.replayed);
             }
             report
         });

@@ -66,7 +66,6 @@ pub(super) struct SinkDriver<'a> {
     began: Instant,
     failures: u32,
     is_connected: bool,
-    counts: Counts,
 }
 
 impl<'a> SinkDriver<'a> {
@@ -93,7 +92,6 @@ impl<'a> SinkDriver<'a> {
             began: Instant::now(),
             failures: 0,
             is_connected: false,
-            counts: Counts::default(),
         }
     }
 
@@ -245,7 +243,8 @@ impl<'a> SinkDriver<'a> {
     }
 
     fn end(&mut self, mut worker: Worker, outcome: Result<(), Failure>) {
-        worker.take_counts(&mut self.counts);
+        // before the acknowledgements, so that no message leaves the queue uncounted
+        self.status.add(&worker.take_counts(), &Counts::default());
         let done = worker.batch.take_done();
         let since = self.obstacle.take().filter(|_| worker.batch.is_stuck());
         let since = since.map_or_else(Instant::now, |(_, since)| since);
@@ -280,8 +279,8 @@ impl<'a> SinkDriver<'a> {
     }
 
     fn report(&mut self) {
-        self.status
-            .add(&std::mem::take(&mut self.counts), &Counts::default());
+        // lets the rate of an idle sink fall
+        self.status.add(&Counts::default(), &Counts::default());
         let lasting = self
             .obstacle
             .iter()

@@ -36,6 +36,8 @@ pub(super) enum Skip {
     TooLarge,
     Refused,
     Undeliverable,
+    /// By a sink's upsert.
+    Ignored,
 }
 
 impl Skip {
@@ -45,7 +47,7 @@ impl Skip {
 }
 
 /// By [`Skip`]: its name, and the warning if an operator should act.
-const SKIPS: [(&str, Option<&str>); 10] = [
+const SKIPS: [(&str, Option<&str>); 11] = [
     ("offline", None),
     (
         "overflow",
@@ -75,6 +77,7 @@ const SKIPS: [(&str, Option<&str>); 10] = [
             "the remote closes the connection at one message, or ignores it, and takes others; check max-packet-size and its access rules",
         ),
     ),
+    ("ignored", None),
 ];
 
 /// What has become of the messages of one direction since the last report.
@@ -133,6 +136,12 @@ pub struct BridgeTraffic {
     pub skipped: BTreeMap<String, u64>,
     #[serde(skip)]
     sampled: u64,
+}
+
+impl BridgeTraffic {
+    pub(super) fn add_skipped(&mut self, why: Skip, count: u64) {
+        *self.skipped.entry(why.name().to_owned()).or_default() += count;
+    }
 }
 
 impl Default for BridgeTraffic {

@@ -121,6 +121,14 @@ pub fn read_secret(key: &str, path: &Path) -> Result<String, String> {
     line.ok_or_else(|| format!("{key} {shown} is empty; write the {secret} into it"))
 }
 
+/// What to say of a secret that begins or ends with white space. The space is kept, since it may belong to the secret.
+#[doc(hidden)]
+#[must_use]
+pub fn padding_hint(secret: &str) -> Option<&'static str> {
+    let hint = "the password or token begins or ends with a space, which is sent too; remove the space unless it belongs there";
+    (secret.trim() != secret).then_some(hint)
+}
+
 /// As [`read_text`], for a file whose comments may also be Latin-1. Such comments are converted to UTF-8.
 pub fn read_commented(path: &Path, comments: Comments) -> io::Result<String> {
     decode(&read_bytes(path)?, comments)

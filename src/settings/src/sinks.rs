@@ -83,6 +83,8 @@ pub struct PostgresTarget {
     pub unique: Vec<String>,
     /// The column by which a later row replaces an earlier one. Without it, the first row stays.
     pub keep_last_by: Option<String>,
+    /// A NULL in the later row leaves that column as it is.
+    pub merges: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -628,6 +628,7 @@ pub(super) const ROWS: &[Row] = &[
     key("sinks[].postgresql.table", Kind::Text, Derived("<name>"), "the table, as TABLE or SCHEMA.TABLE"),
     key("sinks[].postgresql.unique", Kind::Texts, Preset::None, "columns of a unique index; a row that repeats them is ignored, unless keep-last-by is set"),
     key("sinks[].postgresql.keep-last-by", Kind::Text, Preset::None, "column with a time; a row replaces the one with the same unique columns, unless that is later"),
+    key("sinks[].postgresql.merge", Kind::Bool, Is("false"), "with keep-last-by: a column keeps its value if the message has none for it, or null"),
     key("sinks[].influxdb.url", Kind::Url, Preset::None, "the server, as https://HOST:8086"),
     key("sinks[].influxdb.measurement", Kind::Text, Derived("<name>"), "measurement of the points: a name, or a source with a dot, such as topic.2"),
     key("sinks[].influxdb.line-protocol", Kind::Bool, Is("false"), "payloads are line protocol, which is checked and passed on"),

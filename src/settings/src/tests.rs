@@ -209,6 +209,7 @@ fn full_with_sink(key: &str) -> Tree {
             ("postgresql.url", "postgresql://u@a"),
             ("columns", "{a: payload, b: topic}"),
             ("postgresql.unique", "a"),
+            ("postgresql.keep-last-by", "a"),
         ]
     } else if has(&["bucket", "org", "token"]) {
         &[("influxdb.url", "https://b"), ("influxdb.bucket", "b")]

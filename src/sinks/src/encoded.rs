@@ -66,14 +66,8 @@ impl Encoded {
         Search::new(kinds.collect(), attempt)
     }
 
-    /// The database has refused the search's request. Returns the message that is set aside.
-    pub(crate) fn refused(
-        &mut self,
-        search: &mut Search,
-        culprit: Option<usize>,
-        why: String,
-    ) -> Option<usize> {
-        let verdict = search.refused(culprit);
+    /// The database has refused a request. `verdict` is the message that is set aside.
+    pub(crate) fn refused(&mut self, verdict: Option<usize>, why: String) {
         match verdict {
             Some(at) => {
                 self.staged.written -= 1;
@@ -81,13 +75,25 @@ impl Encoded {
             }
             None => self.staged.obstacle = why,
         }
-        verdict
     }
 
-    pub(crate) fn end(&mut self, search: Search) {
-        let waiting = search.into_waiting().into_iter().map(|at| self.ends[at].1);
-        self.staged.waiting = waiting.collect();
-        self.staged.written -= self.staged.waiting.len() as u64;
+    /// An upsert has taken so many messages, and stored nothing of them.
+    pub(crate) const fn ignored(&mut self, messages: u64) {
+        self.staged.written -= messages;
+        self.staged.ignored += messages;
+    }
+
+    /// Whether the database has taken every message.
+    pub(crate) const fn is_all_taken(&self) -> bool {
+        self.staged.written + self.staged.ignored == self.ends.len() as u64
+    }
+
+    /// Takes the messages that the search has left waiting.
+    pub(crate) fn end(&mut self, waiting: &[usize]) {
+        self.staged.waiting = waiting.iter().map(|at| self.ends[*at].1).collect();
+        self.staged.written -= waiting.len() as u64;
         self.staged.refused.sort_unstable();
+        // one message that is too large by itself says nothing about the size of a batch
+        self.staged.is_too_large &= self.is_all_taken();
     }
 }

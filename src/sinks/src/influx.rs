@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow};
-use corqtt_platform::delivery::retry_after;
-use corqtt_settings::side_file::read_secret;
-use corqtt_settings::sinks::{InfluxTarget, Selection, SinkSettings};
+use corqtt_platform::delivery::{Rounds, retry_after};
+use corqtt_settings::side_file::{padding_hint, read_secret};
+use corqtt_settings::sinks::{InfluxTarget, Selection, SinkSettings, Source};
 use corqtt_tls as tls;
+use futures_util::future::try_join_all;
 use jiff::tz::TimeZone;
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::{Client, StatusCode, redirect};
@@ -51,6 +52,45 @@ impl Reply {
     /// Some servers answer a partial write with 201 and an error.
     fn is_accepted(&self) -> bool {
         self.status.is_success() && !self.names_error
+    }
+
+    fn reason(&self) -> String {
+        let status = self.status.as_u16();
+        format!("status {status}: {}", shown(&self.text, 300))
+    }
+}
+
+/// What the server has answered to the requests of one batch.
+#[derive(Default)]
+struct Answers {
+    /// The messages of each accepted request.
+    accepted: Vec<Vec<usize>>,
+    /// Each with the message that is set aside.
+    refusals: Vec<(Option<usize>, String)>,
+    is_too_large: bool,
+}
+
+impl Answers {
+    fn add(&mut self, messages: Vec<usize>, reply: &Reply, verdict: Option<usize>) {
+        if reply.is_accepted() {
+            return self.accepted.push(messages);
+        }
+        self.is_too_large |= reply.status == StatusCode::PAYLOAD_TOO_LARGE && messages.len() > 1;
+        self.refusals.push((verdict, reply.reason()));
+    }
+
+    /// The accepted messages to write once more, since the server may have broken between an acceptance and the refusals.
+    /// Messages with times of their own can be one point, so all are repeated: the requests of a round have no order.
+    fn to_repeat(&self, has_own_times: bool) -> Vec<usize> {
+        if self.refusals.is_empty() {
+            return Vec::new();
+        }
+        let mut messages = self.accepted.concat();
+        messages.sort_unstable();
+        match has_own_times && self.accepted.len() > 1 && !self.is_too_large {
+            true => messages,
+            false => Vec::from_iter(messages.pop()),
+        }
     }
 }
 
@@ -131,39 +171,44 @@ impl Influx {
         }
         let mut search = encoded.search(batch, attempt);
         search.suspect(|at| self.suspects.contains(&shapes[at]));
-        let (mut witness, converted) = (None, encoded.staged.written);
-        while let Some(messages) = search.next_request() {
+        let lines = |messages: &[usize]| -> String {
             let lines = messages.iter().map(|at| &text[encoded.range(*at)]);
-            let reply = self.post(lines.collect()).await?;
-            if reply.is_accepted() {
-                self.suspects
-                    .retain(|shape| messages.iter().all(|at| shapes[*at] != *shape));
-                witness = messages.last().copied();
-                search.accepted();
-                continue;
-            }
-            encoded.staged.is_too_large |=
-                reply.status == StatusCode::PAYLOAD_TOO_LARGE && messages.len() > 1;
-            let why = format!(
-                "status {}: {}",
-                reply.status.as_u16(),
-                shown(&reply.text, 300)
-            );
-            if let Some(at) = encoded.refused(&mut search, None, why)
-                && self.suspects.len() < SUSPECTS_MAX
-            {
-                self.suspects.insert(shapes[at]);
+            lines.collect()
+        };
+        let (mut rounds, mut answers) = (Rounds::new(search), Answers::default());
+        while let Some(requests) = rounds.next_round().map(<[_]>::to_vec) {
+            let posts = requests.iter().map(|messages| self.post(lines(messages)));
+            let replies = try_join_all(posts).await?;
+            let verdicts = rounds.answered(&Vec::from_iter(replies.iter().map(Reply::is_accepted)));
+            for ((messages, reply), verdict) in requests.into_iter().zip(replies).zip(verdicts) {
+                self.learn(&shapes, &messages, &reply, verdict);
+                answers.add(messages, &reply, verdict);
             }
         }
-        // the server may have broken between the acceptance and the refusals
-        if let Some(at) = witness.filter(|_| encoded.staged.written < converted) {
-            let reply = self.post(text[encoded.range(at)].to_owned()).await?;
+        let has_own_times = self.target.takes_lines || self.target.time.source != Source::Arrived;
+        let repeated = answers.to_repeat(has_own_times);
+        if !repeated.is_empty() {
+            let reply = self.post(lines(&repeated)).await?;
             if !reply.is_accepted() {
-                return Err(Failure::NotNow(advise(reply.status, &reply.text)));
+                return Err(Failure::NotNow(self.advise(reply.status, &reply.text)));
             }
         }
-        encoded.end(search);
+        encoded.staged.is_too_large = answers.is_too_large;
+        for (verdict, why) in answers.refusals {
+            encoded.refused(verdict, why);
+        }
+        encoded.end(&rounds.into_waiting());
         Ok(encoded.staged)
+    }
+
+    /// Updates the suspected shapes with the answer to a request.
+    fn learn(&mut self, shapes: &[u64], messages: &[usize], reply: &Reply, verdict: Option<usize>) {
+        if reply.is_accepted() {
+            self.suspects
+                .retain(|shape| messages.iter().all(|at| shapes[*at] != *shape));
+        } else if self.suspects.len() < SUSPECTS_MAX {
+            self.suspects.extend(verdict.map(|at| shapes[at]));
+        }
     }
 
     /// An answer that cannot be about the points is a failure.
@@ -185,9 +230,10 @@ impl Influx {
             body.extend_from_slice(&chunk);
         }
         let answer = serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default();
-        let error = ["error", "message"]
+        // at /write, InfluxDB 3 has the cause in `data`, and its `error` is the same for all
+        let error = ["/data/error_message", "/error", "/message"]
             .iter()
-            .find_map(|key| answer[key].as_str());
+            .find_map(|path| answer.pointer(path)?.as_str());
         let error = error.filter(|error| !error.is_empty());
         let text = error.map_or_else(|| String::from_utf8_lossy(&body), Into::into);
         let (status, text) = (response.status(), text.trim().to_owned());
@@ -206,29 +252,31 @@ impl Influx {
         let pause = response.headers().get(RETRY_AFTER);
         Err(
             match pause.and_then(|value| retry_after(value.as_bytes(), SystemTime::now())) {
-                Some(pause) => Failure::RetryAfter(advise(status, &text), pause),
-                None => Failure::NotNow(advise(status, &text)),
+                Some(pause) => Failure::RetryAfter(self.advise(status, &text), pause),
+                None => Failure::NotNow(self.advise(status, &text)),
             },
         )
     }
-}
 
-fn advise(status: StatusCode, text: &str) -> String {
-    let advice = match status.as_u16() {
-        300..=399 => "redirects are not followed, so put the final address into influxdb.url",
-        401 | 403 => "check username and password-file, or token-file, and the right to write",
-        404 => "create the database or the bucket, or check influxdb.url and org",
-        429 => "raise the server's limit of writes",
-        _ => "check influxdb.url and the server's log",
-    };
-    format!("status {status}: {:?}; {advice}", shown(text, 200))
+    fn advise(&self, status: StatusCode, text: &str) -> String {
+        let advice = match status.as_u16() {
+            300..=399 => "redirects are not followed, so put the final address into influxdb.url",
+            401 | 403 => (self.secret.as_deref().and_then(padding_hint)).unwrap_or(
+                "check username and password-file, or token-file, and the right to write",
+            ),
+            404 => "create the database or the bucket, or check influxdb.url and org",
+            429 => "raise the server's limit of writes",
+            _ => "check influxdb.url and the server's log",
+        };
+        format!("status {status}: {:?}; {advice}", shown(text, 200))
+    }
 }
 
 fn unreachable(error: reqwest::Error) -> Failure {
     Failure::NotNow(match tls::distrust(&error) {
         Some(why) => why,
         None if error.is_timeout() => {
-            return Failure::TimedOut(
+            return Failure::Overloaded(
                 "no answer in time; check the server, or raise timeout".to_owned(),
             );
         }

@@ -90,13 +90,15 @@ pub struct Staged {
     pub unselected: u64,
     /// Entries that the database had before.
     pub repeats: u64,
+    /// Entries of which an upsert has stored no row.
+    pub ignored: u64,
     /// The index of each entry that is at fault, with the reason.
     pub refused: Vec<(usize, String)>,
     /// The entries that the database has not taken, and that may be good all the same. In order.
     pub waiting: Vec<usize>,
     /// What the database says of those.
     pub obstacle: String,
-    /// The server has refused a request of several messages for its size.
+    /// The server has refused a request of several messages for its size, and then no message by itself.
     pub is_too_large: bool,
 }
 
@@ -107,8 +109,8 @@ pub enum Failure {
     Overtaken,
     /// With the next step. The connection is to be dropped.
     NotNow(String),
-    /// As `NotNow`; a smaller batch may be in time.
-    TimedOut(String),
+    /// As `NotNow`; a smaller batch may pass, as after a timeout.
+    Overloaded(String),
     /// As `NotNow`, with the pause that the server asks for.
     RetryAfter(String, Duration),
 }
@@ -117,7 +119,7 @@ impl From<Failure> for String {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Overtaken => "another broker keeps writing as a sink of this name; give each broker's sink a name of its own".to_owned(),
-            Failure::NotNow(why) | Failure::TimedOut(why) | Failure::RetryAfter(why, _) => why,
+            Failure::NotNow(why) | Failure::Overloaded(why) | Failure::RetryAfter(why, _) => why,
         }
     }
 }

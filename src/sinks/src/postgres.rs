@@ -9,6 +9,7 @@ mod insert;
 pub(crate) mod layout;
 mod names;
 mod rows;
+mod statement;
 
 use corqtt_settings::sinks::{DEFAULT_COLUMNS, PostgresTarget, Selection, SinkSettings, Target};
 use jiff::tz::TimeZone;
@@ -20,6 +21,7 @@ use self::insert::{Insert, is_passing};
 use self::layout::{Format, Layout, describe};
 use self::names::{PROGRESS_TABLE, literal, progress_name, table_name};
 use self::rows::Rows;
+use self::statement::Statement;
 use crate::progress::Progress;
 use crate::{Entry, Failure, Staged, not_now, shown, zone};
 
@@ -201,10 +203,10 @@ impl Postgres {
             connection: &self.connection,
             format: layout.format,
             has_one_row_each: self.selection.each.is_none(),
+            is_upsert: !self.target.unique.is_empty(),
         };
-        insert
-            .run(&layout.statement(&self.target), &mut rows, batch, attempt)
-            .await?;
+        let statement = Statement::new(&layout, &self.target).text(insert.has_one_row_each);
+        insert.run(&statement, &mut rows, batch, attempt).await?;
         let staged = rows.into_staged(&mut self.progress);
         if !staged.refused.is_empty() {
             // a unique index also refuses the rows that a former owner has just committed

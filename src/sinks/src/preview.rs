@@ -133,7 +133,7 @@ impl Preview {
                 false if self.more_rows.len() < ROWS_MAX => self.more_rows.push(row),
                 false => {}
             }
-            layout.push_row(reading, &mut encoded)
+            layout.push_row(reading, 0, &mut encoded)
         })?;
         if let Some(database) = database {
             match database.try_rows(&layout, &encoded).await {

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use crate::json::{self, Members};
-use crate::value::{Local, Value, switch, trimmed, utf8};
+use crate::value::{Local, Value, bare, switch, trimmed, utf8};
 use crate::{check_size, senml};
 
 /// The member that a plain payload stands for.
@@ -38,7 +38,7 @@ pub(crate) fn select(
         item: None,
         found: Vec::new(),
     };
-    if !reading.meets(&selection.conditions) {
+    if !reading.meets(&selection.conditions)? {
         return Ok(0);
     }
     let array = match &selection.each {
@@ -58,9 +58,10 @@ pub(crate) fn select(
     let (mut count, mut bytes) = (0, 0);
     for (index, item) in items.into_iter().enumerate() {
         reading.item = Some((index, item.get()));
-        if reading.meets(&selection.conditions) {
+        let about = |why| format!("item {index}: {why}");
+        if reading.meets(&selection.conditions).map_err(about)? {
             count += 1;
-            bytes += push(&mut reading).map_err(|why| format!("item {index}: {why}"))?;
+            bytes += push(&mut reading).map_err(about)?;
         }
         check_size("items", bytes)?;
     }
@@ -121,16 +122,26 @@ impl<'a> Reading<'a> {
         })
     }
 
-    /// Checks the conditions on the item, or before the first item all others. What cannot be read meets none.
-    fn meets(&mut self, conditions: &[Condition]) -> bool {
+    /// Checks the conditions on the item, or before the first item all others.
+    ///
+    /// # Errors
+    /// No condition fails, but one is about JSON that cannot be read, so the message may well be wanted.
+    fn meets(&mut self, conditions: &[Condition]) -> Result<bool, String> {
         let has_item = self.item.is_some();
-        let mut own = conditions
+        let own = conditions
             .iter()
             .filter(|condition| condition.source.is_of_item() == has_item);
-        own.all(|Condition { source, values }| match self.get(source) {
-            Ok(Value::Null | Value::Payload([])) | Err(_) => false,
-            Ok(value) => values.is_empty() || values.iter().any(|wanted| value.equals(wanted)),
-        })
+        let mut outcome = Ok(true);
+        for Condition { source, values } in own {
+            match self.get(source) {
+                Err(why) if matches!(bare(self.payload), [b'{' | b'[', ..]) => outcome = Err(why),
+                // a plain payload such as `online` has no members
+                Ok(Value::Null | Value::Payload([])) | Err(_) => return Ok(false),
+                Ok(value) if values.is_empty() || values.iter().any(|one| value.equals(one)) => {}
+                Ok(_) => return Ok(false),
+            }
+        }
+        outcome
     }
 
     fn at(&mut self, path: &[String]) -> Result<Value<'a>, String> {

@@ -2,6 +2,7 @@
 //! A value from a message, and its conversions. An error is the reason for a dead letter.
 
 use std::borrow::Cow;
+use std::iter::repeat;
 
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
@@ -53,13 +54,14 @@ pub(crate) fn utf8(payload: &[u8]) -> Result<&str, String> {
 }
 
 /// A payload without a byte order mark, and without the space around it.
+pub(crate) fn bare(payload: &[u8]) -> &[u8] {
+    let unmarked = payload.strip_prefix(b"\xef\xbb\xbf");
+    unmarked.unwrap_or(payload).trim_ascii()
+}
+
+/// The text of [`bare`].
 pub(crate) fn trimmed(payload: &[u8]) -> Result<&str, String> {
-    utf8(
-        payload
-            .strip_prefix(b"\xef\xbb\xbf")
-            .unwrap_or(payload)
-            .trim_ascii(),
-    )
+    utf8(bare(payload))
 }
 
 pub(crate) fn switch(text: &str) -> Option<bool> {
@@ -70,6 +72,20 @@ pub(crate) fn switch(text: &str) -> Option<bool> {
 
 fn is_number(text: &str) -> bool {
     text.parse().is_ok_and(f64::is_finite)
+}
+
+/// The whole part of a number whose decimal point has moved right by so many `places`. A float would round it.
+fn shifted(number: &str, places: u32) -> Option<i128> {
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let unsigned = mantissa.trim_start_matches(['+', '-']);
+    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    let length = whole.len() as i64 + i64::from(exponent.parse::<i16>().ok()?) + i64::from(places);
+    let digits = whole.bytes().chain(fraction.bytes()).chain(repeat(b'0'));
+    let mut digits = digits.take(usize::try_from(length).unwrap_or(0));
+    let size = digits.try_fold(0_i128, |sum, digit| {
+        sum.checked_mul(10)?.checked_add((digit - b'0').into())
+    })?;
+    Some(if number.starts_with('-') { -size } else { size })
 }
 
 impl<'a> Value<'a> {
@@ -213,21 +229,10 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Reads a count of `unit_ns` since 1970, exactly also with a fraction.
+    /// Reads a count of `unit_ns` since 1970, exactly also with a fraction or an exponent. The unit is a power of ten.
     pub(crate) fn epoch(&self, unit_ns: u32) -> Result<Timestamp, String> {
-        let exact = |digits: &str| {
-            let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-            fraction
-                .bytes()
-                .all(|byte| byte.is_ascii_digit())
-                .then_some(())?;
-            let billionths: i128 = format!("{whole}{fraction:0<9.9}").parse().ok()?;
-            Some(billionths.checked_mul(unit_ns.into())? / 1_000_000_000)
-        };
-        let rounded =
-            |digits: &str| Some((digits.parse::<f64>().ok()? * f64::from(unit_ns)) as i128);
         let digits = self.as_str().filter(|text| is_number(text));
-        let ns = digits.and_then(|digits| exact(digits).or_else(|| rounded(digits)));
+        let ns = digits.and_then(|digits| shifted(digits, unit_ns.ilog10()));
         let range = Timestamp::MIN.as_nanosecond()..=Timestamp::MAX.as_nanosecond();
         let ns = ns.filter(|ns| range.contains(ns));
         let time = ns.and_then(|ns| Timestamp::from_nanosecond(ns).ok());
@@ -307,9 +312,20 @@ mod tests {
             ("1767323045.25", 1_000_000_000),
             ("\"1767323045250\"", 1_000_000),
             ("1767323045250000000", 1),
+            ("1.76732304525e+09", 1_000_000_000),
+            ("+.0176732304525E14", 1_000_000),
+            ("17673230452500000009e-1", 1),
         ] {
             assert_eq!(plain(text).epoch(unit_ns), Ok(expected));
         }
+        let ns = |text| {
+            plain(text)
+                .epoch(1_000_000_000)
+                .map(Timestamp::as_nanosecond)
+        };
+        assert_eq!(ns("1.276020076001e+09"), Ok(1_276_020_076_001_000_000));
+        assert_eq!(ns("-5e-1"), Ok(-500_000_000));
+        assert_eq!(ns("1e-300"), Ok(0));
         assert!(plain("20260102").time(zone).is_err());
         for wrong in [
             "1e300",

@@ -128,8 +128,7 @@ impl Batch {
     pub(super) fn committed(&mut self, staged: Staged, is_quick: bool) {
         let (bytes, now) = (size(self.due()), Instant::now());
         self.is_cut = self.untried_bytes >= self.limit.bytes();
-        // a server that takes nothing has not told its size
-        if staged.is_too_large && staged.written > 0 {
+        if staged.is_too_large {
             self.limit.failed(bytes, now + TOO_LARGE_HOLD);
         } else if is_quick && self.is_cut {
             self.limit.succeeded(now);
@@ -146,7 +145,8 @@ impl Batch {
             }
         }
         self.set_refused(staged.waiting.len());
-        let earlier = if staged.written > 0 { 0 } else { self.attempts };
+        let is_any_taken = staged.written + staged.ignored > 0;
+        let earlier = if is_any_taken { 0 } else { self.attempts };
         self.attempts = if self.refused > 0 {
             earlier.saturating_add(1)
         } else {
@@ -156,7 +156,7 @@ impl Batch {
     }
 
     pub(super) fn failed(&mut self, failure: &Failure) {
-        if matches!(failure, Failure::TimedOut(_)) {
+        if matches!(failure, Failure::Overloaded(_)) {
             let bytes = size(self.due()).min(2 * FIRST_BYTES);
             self.limit.failed(bytes, Instant::now());
             self.set_refused(0);

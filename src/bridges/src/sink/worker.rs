@@ -11,7 +11,7 @@ use corqtt_port::kernel::wall_ms;
 use corqtt_settings::sinks::SinkSettings;
 use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_shards::sinks::Stamped;
-use corqtt_sinks::{Entry, Failure, Writer};
+use corqtt_sinks::{Entry, Failure, Staged, Writer};
 
 use super::batch::Batch;
 use crate::letters::Resend;
@@ -47,12 +47,8 @@ impl Worker {
         }
     }
 
-    pub(super) fn take_counts(&mut self, sum: &mut Counts) {
-        let own = std::mem::take(&mut self.counts);
-        sum.forwarded += own.forwarded;
-        for (sum, count) in sum.skipped.iter_mut().zip(own.skipped) {
-            *sum += count;
-        }
+    pub(super) fn take_counts(&mut self) -> Counts {
+        std::mem::take(&mut self.counts)
     }
 
     /// After an error there is no connection.
@@ -74,7 +70,7 @@ impl Worker {
                 }
             }
             Work::Resend(Resend { message, reply_to }) => {
-                let outcome = resend(&mut writer, &self.settings, &message).await;
+                let outcome = self.resend(&mut writer, &message).await;
                 drop(reply_to.send(outcome.clone().map_err(String::from).flatten()));
                 drop(outcome?);
             }
@@ -102,11 +98,40 @@ impl Worker {
         // before the commit, after which these messages count as written
         self.set_aside(std::mem::take(&mut staged.refused)).await;
         writer.commit().await?;
-        self.counts.forwarded += staged.written;
-        self.counts.skipped[Skip::Duplicate as usize] += staged.repeats;
-        self.counts.skipped[Skip::NoRule as usize] += staged.unselected;
+        self.count(&staged);
         self.batch.committed(staged, is_quick);
         Ok(())
+    }
+
+    /// The inner error is why the letter is refused again.
+    async fn resend(
+        &mut self,
+        writer: &mut Writer,
+        message: &Message,
+    ) -> Result<Result<(), String>, Failure> {
+        let properties = Stamped::for_resending(&message.properties);
+        let entry = Entry::new(&properties, &message.payload, &mut BytesMut::new());
+        if !covers(&self.settings, &entry) {
+            return Ok(Err(OTHER_TENANT.to_owned()));
+        }
+        let mut staged = writer.stage(&[entry], 0).await?;
+        let obstacle = (!staged.waiting.is_empty()).then(|| staged.obstacle.clone());
+        let obstacle = obstacle.or_else(|| {
+            (staged.unselected > 0).then(|| "the sink's only or each gives it no row".to_owned())
+        });
+        if let Some(why) = staged.refused.pop().map(|(_, why)| why).or(obstacle) {
+            return writer.roll_back().await.map(|()| Err(why));
+        }
+        writer.commit().await?;
+        self.count(&staged);
+        Ok(Ok(()))
+    }
+
+    const fn count(&mut self, committed: &Staged) {
+        self.counts.forwarded += committed.written;
+        self.counts.skipped[Skip::Duplicate as usize] += committed.repeats;
+        self.counts.skipped[Skip::NoRule as usize] += committed.unselected;
+        self.counts.skipped[Skip::Ignored as usize] += committed.ignored;
     }
 
     /// Takes indexes into the batch, each with a reason.
@@ -153,26 +178,4 @@ fn letter(entry: &Entry, reason: String) -> (DeadLetter, Option<String>) {
             .and_then(|stamp| stamp.namespace().or(stamp.tenant))
             .map(str::to_owned),
     )
-}
-
-/// The inner error is why the letter is refused again.
-async fn resend(
-    writer: &mut Writer,
-    settings: &SinkSettings,
-    message: &Message,
-) -> Result<Result<(), String>, Failure> {
-    let properties = Stamped::for_resending(&message.properties);
-    let entry = Entry::new(&properties, &message.payload, &mut BytesMut::new());
-    if !covers(settings, &entry) {
-        return Ok(Err(OTHER_TENANT.to_owned()));
-    }
-    let mut staged = writer.stage(&[entry], 0).await?;
-    let obstacle = (!staged.waiting.is_empty()).then_some(staged.obstacle);
-    let obstacle = obstacle.or_else(|| {
-        (staged.unselected > 0).then(|| "the sink's only or each gives it no row".to_owned())
-    });
-    match staged.refused.pop().map(|(_, why)| why).or(obstacle) {
-        Some(why) => writer.roll_back().await.map(|()| Err(why)),
-        None => writer.commit().await.map(Ok),
-    }
 }

@@ -7,6 +7,7 @@ use url::Url;
 use super::{Builder, is_node_name};
 use crate::bridges::MqttBridgeSettings;
 use crate::layers::Values;
+use crate::side_file::{padding_hint, read_secret};
 use crate::sinks::{
     Cast, Column, Condition, DEFAULT_COLUMNS, ITEM_TAG, InfluxTarget, Items, PostgresTarget,
     Selection, SinkSettings, Source, Target,
@@ -47,6 +48,9 @@ impl Builder<'_> {
                     if mixes_tenants(&sink) {
                         self.warn(format!("sink {name} serves all tenants, but no tag or unique column has the source tenant, so one tenant's values can replace another's"));
                     }
+                    if let Some(padding) = padding_of_secret(&sink) {
+                        self.warn(format!("sink {name}: {padding}"));
+                    }
                     found.push(sink);
                 }
                 Err(why) => self
@@ -69,6 +73,16 @@ fn mixes_tenants(sink: &SinkSettings) -> bool {
         }),
     };
     is_mixed && sink.tenant.as_deref() == Some(EVERY_TENANT)
+}
+
+/// A file that cannot be read is reported when the sink connects.
+fn padding_of_secret(sink: &SinkSettings) -> Option<String> {
+    let path = match &sink.target {
+        Target::Postgres(table) => table.password_file.as_ref()?,
+        Target::Influx(influx) => influx.secret_file.as_ref()?,
+    };
+    let hint = padding_hint(&read_secret("password-file", path).ok()?)?;
+    Some(format!("in {}, {hint}", path.display()))
 }
 
 fn require(holds: bool, otherwise: &str) -> Result<(), String> {
@@ -212,6 +226,11 @@ fn postgres(name: &str, values: &Values) -> Result<PostgresTarget, String> {
         keep_last_by.is_none() || !unique.is_empty(),
         "postgresql.keep-last-by needs postgresql.unique, the columns that name a row",
     )?;
+    let merges = values.bool(&key("postgresql.merge"));
+    require(
+        !merges || keep_last_by.is_some(),
+        "postgresql.merge needs postgresql.keep-last-by, the column with the time of a row",
+    )?;
     let is_filled = |name: &&String| match columns.is_empty() {
         true => DEFAULT_COLUMNS.iter().any(|(own, ..)| own == name),
         false => columns.iter().any(|column| column.name == **name),
@@ -233,6 +252,7 @@ fn postgres(name: &str, values: &Values) -> Result<PostgresTarget, String> {
         columns,
         unique,
         keep_last_by,
+        merges,
     })
 }
 

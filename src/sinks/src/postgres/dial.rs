@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use corqtt_settings::side_file::read_secret;
+use corqtt_settings::side_file::{padding_hint, read_secret};
 use corqtt_settings::sinks::{PostgresTarget, SinkSettings};
 use corqtt_tls::database::{self, SslMode, Tls, TlsFiles};
 use percent_encoding::percent_decode_str;
@@ -135,7 +135,9 @@ impl Dialer {
 
     async fn connect_to(&self, address: &Config, limit: Duration) -> Result<Connection, Failure> {
         let connecting = database::connect_postgres(address, &self.tls);
-        let (client, socket) = within(limit, connecting).await?.map_err(advise)?;
+        let (client, socket) = within(limit, connecting)
+            .await?
+            .map_err(|error| self.advise_on_login(error))?;
         let mut driver = JoinSet::new();
         // the client's next request reports a broken connection
         driver.spawn(async move { drop(socket.await) });
@@ -144,6 +146,19 @@ impl Dialer {
             timeout: self.timeout,
             _driver: driver,
         })
+    }
+
+    fn advise_on_login(&self, error: Error) -> Failure {
+        let password = self.config.get_password().map(String::from_utf8_lossy);
+        match (
+            error.as_db_error(),
+            password.as_deref().and_then(padding_hint),
+        ) {
+            (Some(reply), Some(hint)) if *reply.code() == SqlState::INVALID_PASSWORD => {
+                Failure::NotNow(format!("{}; {hint}", shown(reply.message(), 300)))
+            }
+            _ => advise(error),
+        }
     }
 }
 
@@ -187,7 +202,7 @@ impl Connection {
 
 async fn within<T>(limit: Duration, request: impl Future<Output = T>) -> Result<T, Failure> {
     tokio::time::timeout(limit, request).await.map_err(|_| {
-        Failure::TimedOut("no answer in time; check the database, or raise timeout".to_owned())
+        Failure::Overloaded("no answer in time; check the database, or raise timeout".to_owned())
     })
 }
 
@@ -212,8 +227,15 @@ pub(crate) fn advise(error: Error) -> Failure {
         }
         SqlState::QUERY_CANCELED => {
             let why = shown(reply.message(), 300);
-            return Failure::TimedOut(format!(
+            return Failure::Overloaded(format!(
                 "{why}; check the database's load and locks, or raise timeout"
+            ));
+        }
+        // such as of the locks on a transaction's partitions, so a smaller batch may pass
+        SqlState::OUT_OF_MEMORY => {
+            let why = shown(reply.message(), 300);
+            return Failure::Overloaded(format!(
+                "{why}; check the database's memory and max_locks_per_transaction"
             ));
         }
         _ => "check postgresql.url and the database's log",

@@ -7,7 +7,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::SinkExt;
 use futures_util::future::try_join;
-use tokio_postgres::error::DbError;
+use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{Error, Statement};
 
 use super::dial::{Connection, advise};
@@ -29,6 +29,7 @@ pub(super) struct Insert<'a> {
     pub(super) format: Format,
     /// Whether the lines of a COPY are its messages.
     pub(super) has_one_row_each: bool,
+    pub(super) is_upsert: bool,
 }
 
 impl Insert<'_> {
@@ -51,19 +52,23 @@ impl Insert<'_> {
             .wait(self.send("SAVEPOINT rows", &statement, all))
             .await?;
         while rows.next_chunk().is_some() {}
-        if outcome.is_ok() || rows.encoded.len() == 0 {
-            return outcome.map(drop).map_err(advise);
+        let mut sent = rows.encoded.len() as u64;
+        if outcome.is_ok() || sent == 0 {
+            let stored = outcome.map_err(advise)?.unwrap_or(sent);
+            rows.encoded.ignored(sent.saturating_sub(stored));
+            return Ok(());
         }
         let mut search = rows.encoded.search(batch, attempt);
         // its first request is the whole batch, which was sent already
         search.next_request();
         loop {
             let before = match outcome {
-                Ok(count) => {
-                    // a COPY counts no row that a trigger has moved to another table
-                    match count == 0 && self.format == Format::Json {
-                        true => search.ignored(),
-                        false => search.accepted(),
+                Ok(stored) => {
+                    rows.encoded
+                        .ignored(sent.saturating_sub(stored.unwrap_or(sent)));
+                    match stored {
+                        Some(0) => search.ignored(),
+                        _ => search.accepted(),
                     }
                     "RELEASE rows; SAVEPOINT rows"
                 }
@@ -73,27 +78,32 @@ impl Insert<'_> {
                     };
                     let line = line_of(reply).filter(|_| self.has_one_row_each);
                     let culprit = line.and_then(|line| line.checked_sub(1));
-                    rows.encoded
-                        .refused(&mut search, culprit, shown(reply.message(), 300));
+                    // a limit is reached at some line, which need not be the one at fault
+                    let is_too_large = is_over_limit(reply) && sent > 1;
+                    rows.encoded.staged.is_too_large |= is_too_large;
+                    let verdict = search.refused(culprit.filter(|_| !is_too_large));
+                    rows.encoded.refused(verdict, shown(reply.message(), 300));
                     UNDO
                 }
             };
             let Some(messages) = search.next_request() else {
-                rows.encoded.end(search);
+                rows.encoded.end(&search.into_waiting());
                 return connection.query(before).await.map(drop);
             };
+            sent = messages.len() as u64;
             let part = iter::once(rows.of(messages));
             outcome = connection.wait(self.send(before, &statement, part)).await?;
         }
     }
 
-    /// Runs the statements `before`, and then the one for the rows. Returns how many it has written.
+    /// Runs the statements `before`, and then the one for the rows. Returns how many messages an upsert has stored.
+    /// The count of any other statement says nothing, since it lacks the rows that a trigger has moved to another table.
     async fn send(
         &self,
         before: &str,
         statement: &Statement,
         chunks: impl Iterator<Item = Bytes>,
-    ) -> Result<u64, Error> {
+    ) -> Result<Option<u64>, Error> {
         let client = &self.connection.client;
         let [header, trailer] = match self.format {
             Format::Binary => BINARY_FRAME.map(Bytes::from_static),
@@ -106,7 +116,11 @@ impl Insert<'_> {
                 }
                 let array = Format::json_array(&objects);
                 client.batch_execute(before).await?;
-                return client.execute(statement, &[&array]).await;
+                if !self.is_upsert {
+                    return client.execute(statement, &[&array]).await.map(|_| None);
+                }
+                let answer = client.query_one(statement, &[&array]).await?;
+                return Ok(Some(answer.try_get::<_, i64>(0)?.unsigned_abs()));
             }
         };
         let ((), sink) = try_join(client.batch_execute(before), client.copy_in(statement)).await?;
@@ -118,13 +132,18 @@ impl Insert<'_> {
             tokio::task::yield_now().await;
         }
         sink.feed(trailer).await?;
-        sink.finish().await
+        sink.finish().await.map(|_| None)
     }
 }
 
 pub(super) fn is_passing(reply: &DbError) -> bool {
     let code = reply.code().code();
-    PASSING.iter().any(|start| code.starts_with(start))
+    PASSING.iter().any(|start| code.starts_with(start)) && !is_over_limit(reply)
+}
+
+/// Whether a statement has exceeded a configured limit, such as TimescaleDB's on the rows that it may decompress.
+fn is_over_limit(reply: &DbError) -> bool {
+    *reply.code() == SqlState::CONFIGURATION_LIMIT_EXCEEDED
 }
 
 /// The line in a context like `COPY readings, line 7, column …`, in any language. It is only a hint, since the context quotes

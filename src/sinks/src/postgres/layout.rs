@@ -7,17 +7,17 @@ use corqtt_settings::sinks::{Cast, Column, DEFAULT_COLUMNS, PostgresTarget, Sour
 use jiff::tz::TimeZone;
 
 use super::field::{Field, Kind};
-use super::names::{identifier, literal, table_name};
+use super::names::{literal, table_name};
 use crate::reading::Reading;
 
-/// The table's columns, each as its name, its base type, whether a row needs it, its type's category, and its type in SQL.
-/// A trigger may fill any column.
+/// The table's columns, each as its name, its base type, whether a row needs it, its type's category, its type in SQL, and
+/// whether row-level security applies to the sink. A trigger may fill any column.
 pub(super) fn describe(target: &PostgresTarget) -> String {
     format!(
         "SELECT attname, CASE typbasetype WHEN 0 THEN atttypid ELSE typbasetype END, \
          attnotnull AND NOT atthasdef AND attidentity = '' AND typdefault IS NULL \
          AND NOT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = attrelid AND NOT tgisinternal), \
-         typcategory, pg_catalog.format_type(atttypid, atttypmod) \
+         typcategory, pg_catalog.format_type(atttypid, atttypmod), pg_catalog.row_security_active(attrelid) \
          FROM pg_catalog.pg_attribute JOIN pg_catalog.pg_type ON pg_type.oid = atttypid \
          WHERE attrelid = {}::regclass AND attnum > 0 AND NOT attisdropped",
         literal(&table_name(&target.table))
@@ -29,7 +29,8 @@ pub(super) enum Format {
     /// Of COPY. The server reads it in half the time of text.
     Binary,
     Text,
-    /// For an INSERT: each row is a comma and an object, whose members are texts under the columns' positions.
+    /// For an INSERT: each row is a comma and an object, whose members are texts under the columns' positions. The row
+    /// of an item also has the number of its `message`.
     Json,
 }
 
@@ -81,11 +82,11 @@ impl Layout {
         described: &[Vec<String>],
     ) -> Result<Self, String> {
         let (mut layout, table) = (Self::untyped(target, zone), &target.table);
-        let all = described.iter().filter_map(|row| row.as_array::<5>());
+        let all = described.iter().filter_map(|row| row.as_array::<6>());
         for (column, kind) in &mut layout.columns {
             let named = |name: &str| all.clone().find(|[own, ..]| own == name);
             let found = named(&column.name).or_else(|| named(&column.name.to_lowercase()));
-            let [name, oid, _, category, in_sql] = found.ok_or_else(|| {
+            let [name, oid, _, category, in_sql, _] = found.ok_or_else(|| {
                 format!(
                     "the table {table} has no column {}; add it, or change columns",
                     column.name
@@ -104,7 +105,9 @@ impl Layout {
                 ));
             }
         }
-        if target.unique.is_empty() {
+        // COPY is not allowed under row-level security
+        let is_secured = all.clone().any(|[.., is_secured]| is_secured == "t");
+        if target.unique.is_empty() && !is_secured {
             let is_binary = layout.columns.iter().all(|(_, kind)| kind.is_binary());
             layout.format = if is_binary {
                 Format::Binary
@@ -124,47 +127,17 @@ impl Layout {
         }
     }
 
-    /// The statement that takes the rows.
-    pub(super) fn statement(&self, target: &PostgresTarget) -> String {
-        let names: Vec<_> = self
-            .columns
-            .iter()
-            .map(|(column, _)| identifier(&column.name))
-            .collect();
-        let (table, all) = (table_name(&target.table), names.join(", "));
-        match self.format {
-            Format::Binary => return format!("COPY {table} ({all}) FROM STDIN (FORMAT binary)"),
-            Format::Text => return format!("COPY {table} ({all}) FROM STDIN (FORMAT text)"),
-            Format::Json => {}
-        }
-        let position = |name: &String| {
-            let find = |name: &str| self.columns.iter().position(|(own, _)| own.name == name);
-            find(name)
-                .or_else(|| find(&name.to_lowercase()))
-                .unwrap_or_default()
-        };
-        let list = |positions: &[usize], form: &dyn Fn(usize) -> String| {
-            Vec::from_iter(positions.iter().map(|at| form(*at))).join(", ")
-        };
-        let keys: Vec<_> = target.unique.iter().map(position).collect();
-        let (every, value) = (Vec::from_iter(0..names.len()), |at| self.value_in_sql(at));
-        let (values, records) = (list(&every, &value), self.records());
-        let conflict = format!("ON CONFLICT ({})", list(&keys, &|at| names[at].clone()));
-        let Some(time) = target.keep_last_by.as_ref().map(position) else {
-            return format!(
-                "INSERT INTO {table} ({all}) SELECT {values} FROM {records} {conflict} DO NOTHING"
-            );
-        };
-        let changes = list(&every, &|at| format!("{0} = excluded.{0}", names[at]));
-        let (keys, order, time) = (list(&keys, &value), value(time), &names[time]);
-        // the index decides whether NULLs are equal
-        let keys = format!("{keys}, CASE WHEN num_nulls({keys}) > 0 THEN ordinality END");
-        // one statement cannot change a row twice
-        format!(
-            "INSERT INTO {table} AS known ({all}) SELECT DISTINCT ON ({keys}) {values} FROM {records} \
-             ORDER BY {keys}, {order} DESC NULLS LAST, ordinality DESC \
-             {conflict} DO UPDATE SET {changes} WHERE known.{time} IS NULL OR known.{time} <= excluded.{time}"
-        )
+    /// Of the columns, as the table has them.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|(column, _)| &*column.name)
+    }
+
+    /// Of a column, by its name in the settings.
+    pub(super) fn position(&self, name: &str) -> usize {
+        let find = |name: &str| self.names().position(|own| own == name);
+        find(name)
+            .or_else(|| find(&name.to_lowercase()))
+            .unwrap_or_default()
     }
 
     /// A query that only reads rows in [`Format::Json`] as their types.
@@ -178,7 +151,7 @@ impl Layout {
     }
 
     /// Reads each text as COPY would. A cast would cut one that is too long.
-    fn records(&self) -> String {
+    pub(super) fn records(&self) -> String {
         let typed = self
             .types
             .iter()
@@ -188,13 +161,13 @@ impl Layout {
                 false => format!("\"{at}\" {in_sql}"),
             });
         format!(
-            "ROWS FROM (pg_catalog.jsonb_to_recordset($1::text::jsonb) AS ({})) WITH ORDINALITY",
+            "ROWS FROM (pg_catalog.jsonb_to_recordset($1::text::jsonb) AS ({}, message bigint)) WITH ORDINALITY",
             Vec::from_iter(typed).join(", ")
         )
     }
 
     /// `jsonb_to_recordset` would take the text of JSON for a JSON string.
-    fn value_in_sql(&self, at: usize) -> String {
+    pub(super) fn value_in_sql(&self, at: usize) -> String {
         match self.is_json(at) {
             true => format!("\"{at}\"::{}", self.types[at]),
             false => format!("\"{at}\""),
@@ -229,6 +202,7 @@ impl Layout {
     pub(crate) fn push_row(
         &self,
         reading: &mut Reading<'_>,
+        message: usize,
         out: &mut Vec<u8>,
     ) -> Result<usize, String> {
         let start = out.len();
@@ -249,6 +223,9 @@ impl Layout {
                     let _ = write!(out, ",{}\"{at}\":", if at == 0 { "{" } else { "" });
                     let _ = serde_json::to_writer(&mut *out, &field.text());
                 })?;
+                if reading.item_index().is_some() {
+                    let _ = write!(out, ",\"message\":{message}");
+                }
                 out.push(b'}');
             }
         }

@@ -73,7 +73,8 @@ impl<'a> Rows<'a> {
         }
         let rows = stamp.and_then(|stamp| {
             select(self.selection, (stamp, entry.payload()), |reading| {
-                self.layout.push_row(reading, &mut self.bytes)
+                self.layout
+                    .push_row(reading, self.encoded.len(), &mut self.bytes)
             })
         });
         if !self.encoded.add(rows, self.bytes.len()) {
