@@ -346,3 +346,19 @@ def test_a_letter_that_goes_at_qos_0_stays_if_the_remote_closes_at_it(bed):
         assert admin.post(f"{LETTERS}/resend", source=HUB)["sent"] == sent
         remote.judge = lambda _packet: None
         report(site, lambda found: found["connects"] == 3)
+
+
+@pytest.mark.full
+def test_a_letter_at_which_the_remote_closes_holds_up_no_other(bed):
+    remote = unruly(bed, V311, at_topic("no", CLOSE))
+    site = bed.site(bridge(remote.bridge_port, rule("#"), version=V311, max_packet_size=100))
+    admin, here = first_login(site.spawned), bed.client(site)
+    for topic in ("no", "yes"):
+        here.publish(topic, bytes(200), qos=1)
+    await_fact(lambda: len(letters(admin, HUB)) == 2, "both are set aside")
+    site.set_bridges(bridge(remote.bridge_port, rule("#"), version=V311))
+    report(site, lambda found: found["connects"] == 2)
+    answer = admin.post(f"{LETTERS}/resend", source=HUB)
+    if "resume" in answer:
+        admin.post(f"{LETTERS}/resend", source=HUB, resume=answer["resume"])
+    assert ([letter["topic"] for letter in letters(admin, HUB)], remote.payloads("yes")) == (["no"], [bytes(200)])

@@ -1,9 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """An operator creates a tenant, sets its quotas, looks at its clients, and deletes it."""
 
+import contextlib
+
+import pytest
+import yaml
 from playwright.sync_api import expect
 
 from dashboard.steps import confirm, fill, first_login, press, row, visit
+from sinks.servers import Version2
 from tenants.site import ADMINISTRATIVE_ACTION, QUOTA_EXCEEDED, Clients, listeners
 
 
@@ -43,6 +48,30 @@ def test_a_tenant_from_its_creation_to_its_deletion(page, spawn):
         confirm(page, acme, "Delete")
         expect(page.get_by_text("There are no tenants.")).to_be_visible()
     page.close()
+
+
+@pytest.mark.full
+def test_the_dead_letters_of_one_tenant_are_shown_and_deleted(page, spawn):
+    with contextlib.closing(Version2()) as server:
+        server.answer = lambda _: (204, None, {})
+        node = spawn(listeners=listeners(), conf=yaml.safe_dump({"sinks": [server.sink(tenant="*")]}))
+        visit(page, first_login(page, [node]), "tenants")
+        with Clients() as clients:
+            for name in ("acme", "bolt"):
+                fill(page, Name=name)
+                press(page, "Add tenant")
+                expect(row(page, "Tenants", name)).to_be_visible()
+                clients.connect(node, name, "device").publish("plant/a", f"text of {name}".encode(), qos=1)
+        visit(page, node, "dead-letters")
+        expect(row(page, "Letters", "plant/a")).to_have_count(2)
+        page.locator("#tenant").select_option("acme")
+        page.wait_for_url("**/dead-letters?tenant=acme")
+        expect(row(page, "Letters", "plant/a")).to_contain_text(["text of acme"])
+        confirm(page, row(page, "Sources", "sink/readings"), "Delete")
+        expect(page.get_by_text("There is no dead letter.")).to_be_visible()
+        page.locator("#tenant").select_option("Any")
+        expect(row(page, "Letters", "plant/a")).to_contain_text(["text of bolt"])
+        page.close()
 
 
 def test_a_new_user_is_put_into_the_chosen_tenant(page, spawn, tmp_path):

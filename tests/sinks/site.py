@@ -81,6 +81,13 @@ class Site:
     def resend(self):
         return self.api.post(f"{LETTERS}/resend", source="sink/readings")
 
+    def resend_all(self, **query):
+        """Repeats the request as the manual says. Returns how many letters were sent, and how many have failed."""
+        steps = [self.api.post(f"{LETTERS}/resend", **query)]
+        while "resume" in steps[-1]:
+            steps.append(self.api.post(f"{LETTERS}/resend", **query | {"resume": steps[-1]["resume"]}))
+        return sum(step["sent"] for step in steps), sum(step["failed"] for step in steps)
+
     def reload(self, *sinks):
         mark, conf = self.broker.log_mark(), self.broker.conf
         conf.write_text(yaml.safe_dump(yaml.safe_load(conf.read_text()) | {"sinks": list(sinks)}))

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use corqtt_codec::namespace::ALL_TENANTS;
 use corqtt_codec::{Message, ReasonCode, TopicName};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent};
 use corqtt_port::kernel::wall_ms;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use futures_channel::oneshot;
@@ -27,7 +27,7 @@ pub(super) struct Letter {
 /// A dead letter on its way to the remote again.
 pub(super) struct Resend {
     pub(super) message: Message,
-    pub(super) reply_to: oneshot::Sender<Result<(), String>>,
+    pub(super) reply_to: oneshot::Sender<Result<(), NotResent>>,
 }
 
 /// Stores one batch at a time.

@@ -45,6 +45,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_codec::Message;
+use corqtt_events::dead_letters::NotResent;
 use corqtt_port::locks::lock;
 use corqtt_shards::{BridgeRequest, Probe};
 use futures_channel::oneshot;
@@ -58,8 +59,8 @@ pub use self::host::Host;
 use self::letters::Resend;
 use self::order::Order;
 pub use self::removal::IsElsewhere;
-use self::status::Skip;
 use self::removal::Wanted;
+use self::status::Skip;
 use self::status::Status;
 pub use self::status::{BridgeKind, BridgeReport, BridgeState, BridgeTraffic};
 use self::task::Task;
@@ -72,6 +73,8 @@ use corqtt_settings::sinks::SinkSettings;
 const SETTLE_MAX: Duration = Duration::from_secs(4);
 /// How long a dead letter waits for its turn and for the remote.
 const RESEND_MAX: Duration = Duration::from_secs(12);
+/// How long a dead letter waits for its bridge to connect.
+const RECONNECT_MAX: Duration = Duration::from_secs(4);
 
 /// The handle to one bridge's task.
 #[derive(Clone)]
@@ -219,13 +222,18 @@ impl MqttBridges {
     ///
     /// # Errors
     /// Why the remote may not have the message.
-    pub async fn resend(&self, source: &str, message: Message) -> Result<(), String> {
-        let bridge = self.all().into_iter().find(|bridge| {
-            let report = bridge.report.borrow();
-            source == report.source() && report.state == BridgeState::Connected
-        });
+    pub async fn resend(&self, source: &str, message: Message) -> Result<(), NotResent> {
         let (kind, _) = source.split_once('/').unwrap_or_default();
-        let bridge = bridge.ok_or_else(|| format!("the {kind} is not connected"))?;
+        let is_down = || NotResent::Unavailable(format!("the {kind} is not connected"));
+        let mut all = self.all().into_iter();
+        let bridge = all.find(|bridge| source == bridge.report.borrow().source());
+        let bridge = bridge.ok_or_else(is_down)?;
+        // the letter before this one may have cost the connection
+        let mut report = bridge.report.subscribe();
+        let connected = report.wait_for(|report| report.state == BridgeState::Connected);
+        if !matches!(timeout(RECONNECT_MAX, connected).await, Ok(Ok(_))) {
+            return Err(is_down());
+        }
         let (reply_to, answer) = oneshot::channel();
         let answered = async {
             bridge
@@ -236,9 +244,9 @@ impl MqttBridges {
             answer.await.ok()
         };
         let answer = timeout(RESEND_MAX, answered).await.ok().flatten();
-        answer.unwrap_or_else(|| {
-            Err("the remote has closed the connection, or has not answered".to_owned())
-        })
+        // before 5.0, that is how a remote refuses a message
+        let closed = "the remote has closed the connection, or has not answered";
+        answer.unwrap_or_else(|| Err(NotResent::Refused(closed.to_owned())))
     }
 
     /// The settings with which a sink runs.

@@ -3,6 +3,7 @@
 
 use corqtt_codec::packet_type::PUBREL;
 use corqtt_codec::{PacketId, QoS};
+use corqtt_events::dead_letters::NotResent;
 use corqtt_settings::bridges::MqttBridgeSettings;
 
 use super::ack_order::AckOrder;
@@ -121,10 +122,10 @@ impl Remote {
                 }
                 self.requests.add(id, Request::Resend(reply_to));
             }
-            Err(why) => drop(reply_to.send(Err(format!(
+            Err(why) => drop(reply_to.send(Err(NotResent::Refused(format!(
                 "the remote's limits still forbid it ({})",
                 why.name()
-            )))),
+            ))))),
         }
     }
 

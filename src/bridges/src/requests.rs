@@ -9,6 +9,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use corqtt_codec::PacketId;
+use corqtt_events::dead_letters::NotResent;
 use corqtt_platform::backoff::Backoff;
 use futures_channel::oneshot;
 
@@ -25,7 +26,7 @@ pub(super) enum Request {
     /// With its topic.
     State(String),
     Release,
-    Resend(oneshot::Sender<Result<(), String>>),
+    Resend(oneshot::Sender<Result<(), NotResent>>),
 }
 
 impl Request {

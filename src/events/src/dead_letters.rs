@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
+use corqtt_codec::namespace;
 use corqtt_platform::blocking::blocking;
 use corqtt_port::locks::lock;
 use corqtt_settings::{ExtendedSettings, StorageWay};
@@ -80,6 +81,33 @@ impl DeadLetter {
     }
 }
 
+/// Why a dead letter that was sent again stays.
+#[derive(Debug)]
+pub enum NotResent {
+    /// The receiver may well take other letters.
+    Refused(String),
+    /// The receiver would take no letter now.
+    Unavailable(String),
+}
+
+/// Selects the letters of one tenant.
+#[derive(Clone, Debug)]
+pub struct Owner(Vec<String>);
+
+impl Owner {
+    /// `has_source`: the source serves only this tenant, so letters that name none are the tenant's too.
+    pub fn new(namespace: &str, has_source: bool) -> Self {
+        let names = [namespace, namespace::tenant(namespace)].into_iter();
+        Self(Vec::from_iter(
+            names.chain(has_source.then_some("")).map(str::to_owned),
+        ))
+    }
+
+    fn names(&self) -> &[String] {
+        &self.0
+    }
+}
+
 /// The futures of its methods need a Tokio runtime.
 #[derive(Debug)]
 pub struct DeadLetters {
@@ -90,8 +118,8 @@ pub struct DeadLetters {
     dropped: AtomicU64,
     trouble: Mutex<Trouble>,
     node_state: OnceLock<Arc<NodeState>>,
-    /// The tenants that may have letters; `None` until the file has been searched. Locked across disk I/O.
-    owners: Mutex<Option<BTreeSet<String>>>,
+    /// Held from making room to the append, so that two writers do not take the same room.
+    writing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -118,13 +146,13 @@ impl DeadLetters {
     ) -> anyhow::Result<Arc<Self>> {
         let path = directory.join("dead-letters.redb");
         Ok(Arc::new(Self {
-            lists: Lists::open(path, ["the file of dead letters", "events.path"])?.into(),
+            lists: Lists::open(path, ["the file of dead letters", "events.path"], owner_of)?.into(),
             bytes_max,
             awaits_disk,
             dropped: 0.into(),
             trouble: Mutex::default(),
             node_state: OnceLock::new(),
-            owners: Mutex::default(),
+            writing: Mutex::default(),
         }))
     }
 
@@ -136,6 +164,24 @@ impl DeadLetters {
     /// By source.
     pub fn sizes(&self) -> BTreeMap<String, Size> {
         self.lists.sizes()
+    }
+
+    /// By source, of the letters that the source's `owner` selects.
+    pub fn sizes_of(&self, owner: impl Fn(&str) -> Option<Owner>) -> BTreeMap<String, Size> {
+        let own = self
+            .lists
+            .shares()
+            .into_iter()
+            .filter_map(|(source, shares)| {
+                let names = owner(&source)?.0;
+                let size: Size = names
+                    .iter()
+                    .filter_map(|name| shares.get(name))
+                    .copied()
+                    .sum();
+                (size.count > 0).then_some((source, size))
+            });
+        own.collect()
     }
 
     /// The letters that had no room, since the start.
@@ -151,26 +197,19 @@ impl DeadLetters {
     /// Returns when the letters are durable, or are counted as dropped. Each comes with the name or the namespace of its
     /// tenant, if it has one.
     pub async fn put(self: Arc<Self>, source: String, letters: Vec<(DeadLetter, Option<String>)>) {
-        let mut owners = BTreeSet::new();
         let encode = |(letter, tenant): (DeadLetter, Option<String>)| {
             let mut value = letter.encode();
             if let Some(tenant) = tenant {
                 let record = self.tenants().and_then(|all| all.record(&tenant));
                 let owner = record.map_or(tenant, |record| record.namespace());
                 value.extend_from_slice(owner.as_bytes());
-                owners.insert(owner);
             }
             (source.clone(), value)
         };
         let values: Arc<[_]> = letters.into_iter().map(encode).collect();
         loop {
-            let (this, own, mut owners) = (self.clone(), values.clone(), owners.clone());
-            let write = move || {
-                let mut known = lock(&this.owners);
-                known.iter_mut().for_each(|known| known.append(&mut owners));
-                this.write(&own)
-            };
-            let error = blocking(write).await.err();
+            let (this, own) = (self.clone(), values.clone());
+            let error = blocking(move || this.write(&own)).await.err();
             if self.note(error) {
                 return;
             } else if !self.awaits_disk {
@@ -191,11 +230,7 @@ impl DeadLetters {
         values: Vec<(String, Vec<u8>)>,
     ) -> Result<(), Refusal> {
         blocking(move || {
-            let mut known = lock(&self.owners);
-            if let Some(known) = known.as_mut() {
-                let owners = values.iter().filter_map(|(_, value)| owner_of(value));
-                known.extend(owners.map(str::to_owned));
-            }
+            let _writing = lock(&self.writing);
             self.lists.append_from_peer(&values, self.bytes_max)
         })
         .await
@@ -206,13 +241,18 @@ impl DeadLetters {
         self: Arc<Self>,
         source: String,
         ids: RangeInclusive<u64>,
+        owner: Option<Owner>,
         count: u64,
     ) -> anyhow::Result<Vec<(u64, DeadLetter)>> {
         let most = Size {
             count,
             bytes: PAGE_BYTES,
         };
-        let values = blocking(move || self.lists.read(&source, ids, most)).await?;
+        let values = blocking(move || {
+            self.lists
+                .read(&source, ids, owner.as_ref().map(Owner::names), most)
+        })
+        .await?;
         values
             .iter()
             .map(|(id, value)| Ok((*id, DeadLetter::decode(value)?)))
@@ -224,34 +264,26 @@ impl DeadLetters {
         self: Arc<Self>,
         source: String,
         ids: RangeInclusive<u64>,
+        owner: Option<Owner>,
     ) -> anyhow::Result<u64> {
-        blocking(move || self.lists.remove(&source, ids, u64::MAX)).await
+        blocking(move || {
+            self.lists
+                .remove(&source, ids, owner.as_ref().map(Owner::names), u64::MAX)
+        })
+        .await
     }
 
-    /// Removes the letters of deleted tenants. Reads the file only the first time, and when there are such letters.
+    /// Removes the letters of deleted tenants. Reads the file only when there are such letters.
     pub async fn remove_deleted(self: Arc<Self>) -> anyhow::Result<()> {
-        if self.lists.len() == 0 {
+        let shares = self.lists.shares().into_values();
+        let owners = shares.flat_map(BTreeMap::into_keys);
+        let deleted: BTreeSet<_> = owners.filter(|owner| self.is_deleted(owner)).collect();
+        if deleted.is_empty() {
             return Ok(());
         }
         blocking(move || {
-            let mut known = lock(&self.owners);
-            if known
-                .as_ref()
-                .is_some_and(|known| !known.iter().any(|owner| self.is_deleted(owner)))
-            {
-                return Ok(());
-            }
-            let mut left = BTreeSet::new();
-            self.lists.retain(|value| {
-                let Some(owner) = owner_of(value) else {
-                    return true;
-                };
-                let is_kept = !self.is_deleted(owner);
-                left.extend(is_kept.then(|| owner.to_owned()));
-                is_kept
-            })?;
-            *known = Some(left);
-            Ok(())
+            self.lists
+                .retain(|value| !deleted.contains(owner_of(value)))
         })
         .await
     }
@@ -283,20 +315,21 @@ impl DeadLetters {
     }
 
     fn write(&self, mut values: &[(String, Vec<u8>)]) -> anyhow::Result<()> {
-        let count = values.len();
+        let (_writing, count) = (lock(&self.writing), values.len());
         let mut bytes: u64 = values.iter().map(|(_, value)| value.len() as u64).sum();
         while bytes > self.bytes_max
             && let Some((_, oldest)) = values.split_off_first()
         {
             bytes -= oldest.len() as u64;
         }
-        // the largest source pays, so that a flood does not cost the others their letters
+        // the largest share pays, so that a flood does not cost other sources and tenants their letters
         while let Some(excess @ 1..) = (self.lists.bytes() + bytes).checked_sub(self.bytes_max)
-            && let Some((largest, _)) = self.sizes().into_iter().max_by_key(|(_, size)| size.bytes)
+            && let Some((source, owner)) = self.largest_share()
         {
             self.count_dropped(self.lists.remove(
-                &largest,
+                &source,
                 ALL,
+                Some(&[owner]),
                 excess + self.bytes_max / FREED_PART,
             )?);
         }
@@ -305,6 +338,18 @@ impl DeadLetters {
         }
         self.count_dropped((count - values.len()) as u64);
         Ok(())
+    }
+
+    /// The source and the owner with the most bytes of letters.
+    fn largest_share(&self) -> Option<(String, String)> {
+        let all = self.lists.shares();
+        let shares = all.iter().flat_map(|(source, shares)| {
+            shares
+                .iter()
+                .map(move |(owner, size)| (size.bytes, source, owner))
+        });
+        let (_, source, owner) = shares.max()?;
+        Some((source.clone(), owner.clone()))
     }
 
     /// Returns whether there was no error.
@@ -325,9 +370,11 @@ impl DeadLetters {
     }
 }
 
-fn owner_of(value: &[u8]) -> Option<&str> {
-    let (_, rest) = postcard::take_from_bytes::<DeadLetter>(value).ok()?;
-    str::from_utf8(rest).ok().filter(|owner| !owner.is_empty())
+/// The namespace or the name of a letter's tenant; empty if it has none.
+fn owner_of(value: &[u8]) -> &str {
+    // the fields of a `DeadLetter`, without a copy of its payload
+    let rest = postcard::take_from_bytes::<(u64, &str, Content, &[u8])>(value);
+    rest.map_or("", |(_, rest)| str::from_utf8(rest).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -341,7 +388,7 @@ mod tests {
         let owned = [FORMAT_1, b"acme/0000000000002a"].concat();
         let letter = DeadLetter::decode(&owned).expect("a letter");
         assert_eq!(letter.encode(), FORMAT_1);
-        assert_eq!(owner_of(&owned), Some("acme/0000000000002a"));
-        assert_eq!(owner_of(FORMAT_1), None);
+        assert_eq!(owner_of(&owned), "acme/0000000000002a");
+        assert_eq!(owner_of(FORMAT_1), "");
     }
 }

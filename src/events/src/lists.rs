@@ -26,6 +26,11 @@ pub(crate) const ALL: RangeInclusive<u64> = 0..=u64::MAX;
 
 /// A list's name, and a value's id.
 pub(crate) type Key = (String, u64);
+/// Selects the values of these owners, or with `None` all.
+pub(crate) type Owners<'a> = Option<&'a [String]>;
+
+/// The size of one list, by the owners of its values.
+pub(crate) type Shares = BTreeMap<String, Size>;
 
 /// The methods that return a `Result` block.
 #[derive(Debug)]
@@ -33,9 +38,11 @@ pub(crate) struct Lists {
     path: PathBuf,
     /// For errors: what the file is, and the setting of its place.
     names: [&'static str; 2],
+    /// Empty for a value without an owner.
+    owner_of: fn(&[u8]) -> &str,
     file: Mutex<File>,
     /// Of the lists that are not empty. Never locked across disk I/O.
-    sizes: Mutex<BTreeMap<String, Size>>,
+    sizes: Mutex<BTreeMap<String, Shares>>,
 }
 
 #[derive(Debug, Default)]
@@ -46,10 +53,15 @@ struct File {
 }
 
 impl Lists {
-    pub(crate) fn open(path: PathBuf, names: [&'static str; 2]) -> anyhow::Result<Self> {
+    pub(crate) fn open(
+        path: PathBuf,
+        names: [&'static str; 2],
+        owner_of: fn(&[u8]) -> &str,
+    ) -> anyhow::Result<Self> {
         let lists = Self {
             path,
             names,
+            owner_of,
             file: Mutex::default(),
             sizes: Mutex::default(),
         };
@@ -67,6 +79,14 @@ impl Lists {
     }
 
     pub(crate) fn sizes(&self) -> BTreeMap<String, Size> {
+        let sizes = lock(&self.sizes);
+        let sum =
+            |(list, shares): (&String, &Shares)| (list.clone(), shares.values().copied().sum());
+        sizes.iter().map(sum).collect()
+    }
+
+    /// By list.
+    pub(crate) fn shares(&self) -> BTreeMap<String, Shares> {
         lock(&self.sizes).clone()
     }
 
@@ -84,7 +104,8 @@ impl Lists {
 
     /// Of all lists.
     pub(crate) fn size(&self) -> Size {
-        lock(&self.sizes).values().copied().sum()
+        let sizes = lock(&self.sizes);
+        sizes.values().flat_map(Shares::values).copied().sum()
     }
 
     /// Appends each value to its list, in one commit.
@@ -101,10 +122,7 @@ impl Lists {
             transaction.commit()?;
             let mut sizes = lock(&self.sizes);
             for (list, value) in values {
-                sizes
-                    .entry(list.as_ref().to_owned())
-                    .or_default()
-                    .add(value);
+                self.add(sizes.entry(list.as_ref().to_owned()).or_default(), value);
             }
             Ok(())
         })
@@ -127,6 +145,7 @@ impl Lists {
         &self,
         list: &str,
         ids: RangeInclusive<u64>,
+        owners: Owners<'_>,
         most: Size,
     ) -> anyhow::Result<Vec<(u64, Vec<u8>)>> {
         if !self.has(list) || ids.is_empty() {
@@ -137,6 +156,9 @@ impl Lists {
             let (mut found, mut size) = (Vec::new(), Size::default());
             for row in table.range((list, *ids.start())..=(list, *ids.end()))? {
                 let (key, value) = row?;
+                if !self.is_selected(owners, value.value()) {
+                    continue;
+                }
                 size.add(value.value());
                 found.push((key.value().1, value.value().to_vec()));
                 if size.count >= most.count || size.bytes >= most.bytes {
@@ -152,6 +174,7 @@ impl Lists {
         &self,
         list: &str,
         ids: RangeInclusive<u64>,
+        owners: Owners<'_>,
         bytes: u64,
     ) -> anyhow::Result<u64> {
         if !self.has(list) {
@@ -160,19 +183,26 @@ impl Lists {
         self.with(|database, _| {
             let transaction = database.begin_write()?;
             let mut table = transaction.open_table(VALUES)?;
-            let (mut removed, mut last) = (Size::default(), *ids.start());
+            let (mut removed, mut shares, mut last) =
+                (Size::default(), Shares::new(), *ids.start());
             for row in table.range((list, *ids.start())..=(list, *ids.end()))? {
                 let (key, value) = row?;
+                if !self.is_selected(owners, value.value()) {
+                    continue;
+                }
                 removed.add(value.value());
+                self.add(&mut shares, value.value());
                 last = key.value().1;
                 if removed.bytes >= bytes {
                     break;
                 }
             }
-            table.retain_in((list, *ids.start())..=(list, last), |_, _| false)?;
+            table.retain_in((list, *ids.start())..=(list, last), |_, value| {
+                !self.is_selected(owners, value)
+            })?;
             drop(table);
             transaction.commit()?;
-            self.subtract(list, removed);
+            self.subtract(list, &shares);
             Ok(removed.count)
         })
     }
@@ -202,16 +232,16 @@ impl Lists {
         self.with(|database, _| {
             let transaction = database.begin_write()?;
             let mut table = transaction.open_table(VALUES)?;
-            let mut removed = BTreeMap::<&str, Size>::new();
+            let mut removed = BTreeMap::<&str, Shares>::new();
             for (list, id) in keys {
                 if let Some(value) = table.remove((list.as_str(), *id))? {
-                    removed.entry(list).or_default().add(value.value());
+                    self.add(removed.entry(list).or_default(), value.value());
                 }
             }
             drop(table);
             transaction.commit()?;
-            for (list, size) in removed {
-                self.subtract(list, size);
+            for (list, shares) in removed {
+                self.subtract(list, &shares);
             }
             Ok(())
         })
@@ -237,12 +267,32 @@ impl Lists {
         })
     }
 
-    fn subtract(&self, list: &str, removed: Size) {
+    fn is_selected(&self, owners: Owners<'_>, value: &[u8]) -> bool {
+        owners.is_none_or(|owners| owners.iter().any(|owner| owner == (self.owner_of)(value)))
+    }
+
+    fn add(&self, shares: &mut Shares, value: &[u8]) {
+        let owner = (self.owner_of)(value).to_owned();
+        shares.entry(owner).or_default().add(value);
+    }
+
+    fn subtract(&self, list: &str, removed: &Shares) {
         let mut sizes = lock(&self.sizes);
-        if let Some(mut size) = sizes.remove(list).filter(|size| size.count > removed.count) {
-            size.count -= removed.count;
-            size.bytes -= removed.bytes;
-            sizes.insert(list.to_owned(), size);
+        let Some(shares) = sizes.get_mut(list) else {
+            return;
+        };
+        for (owner, removed) in removed {
+            if let Some(mut size) = shares
+                .remove(owner)
+                .filter(|size| size.count > removed.count)
+            {
+                size.count -= removed.count;
+                size.bytes -= removed.bytes;
+                shares.insert(owner.clone(), size);
+            }
+        }
+        if shares.is_empty() {
+            sizes.remove(list);
         }
     }
 
@@ -276,11 +326,11 @@ impl Lists {
     }
 
     fn count(&self, database: &Database, last_id: &mut u64) -> anyhow::Result<()> {
-        let mut sizes = BTreeMap::<String, Size>::new();
+        let mut sizes = BTreeMap::<String, Shares>::new();
         for row in database.begin_read()?.open_table(VALUES)?.iter()? {
             let (key, value) = row?;
             let (list, id) = key.value();
-            sizes.entry(list.to_owned()).or_default().add(value.value());
+            self.add(sizes.entry(list.to_owned()).or_default(), value.value());
             *last_id = id.max(*last_id);
         }
         *lock(&self.sizes) = sizes;

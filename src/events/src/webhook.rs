@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::buffer::{Buffer, Options, Reader, Writes};
-use crate::dead_letters::{DeadLetters, OTHER_TENANT};
+use crate::dead_letters::{DeadLetters, NotResent, OTHER_TENANT};
 use crate::lists::Lists;
 use crate::room::Refusal;
 use courier::Courier;
@@ -140,35 +140,37 @@ impl Webhook {
     pub async fn test(&self) -> Result<u16, String> {
         let event = json!({"event": "webhook.test", "timestamp": wall_ms(), "node": &*self.node, "clientid": "", "username": ""});
         let id = xxh3_128_with_seed(self.node.as_bytes(), wall_ns());
-        let status = self.send_once(id, event.to_string().as_bytes()).await?;
+        let status = self.send_once(id, event.to_string().as_bytes()).await;
+        let status = status.map_err(|failure| failure.to_string())?;
         // a change of the endpoint ends the pause
         self.endpoint.send_if_modified(|_| self.health.is_paused());
         Ok(status)
     }
 
     /// As [`Self::test`], for a dead letter's JSON.
-    pub async fn resend(&self, id: u128, event: &[u8]) -> Result<u16, String> {
+    pub async fn resend(&self, id: u128, event: &[u8]) -> Result<(), NotResent> {
         if !self
             .endpoint()
             .settings()
             .selection
             .covers(group::tenant_in(event).as_deref())
         {
-            return Err(OTHER_TENANT.to_owned());
+            return Err(NotResent::Refused(OTHER_TENANT.to_owned()));
         }
-        self.send_once(id, event).await
+        match self.send_once(id, event).await {
+            Ok(_) => Ok(()),
+            Err(failure) if failure.is_outage() => Err(NotResent::Unavailable(failure.to_string())),
+            Err(failure) => Err(NotResent::Refused(failure.to_string())),
+        }
     }
 
-    async fn send_once(&self, id: u128, event: &[u8]) -> Result<u16, String> {
+    async fn send_once(&self, id: u128, event: &[u8]) -> Result<u16, endpoint::Failure> {
         let endpoint = self.endpoint();
         let body = match endpoint.settings().batch {
             1 => event.to_vec(),
             _ => [b"[", event, b"]"].concat(),
         };
-        endpoint
-            .post_test(id, body)
-            .await
-            .map_err(|failure| failure.to_string())
+        endpoint.post_test(id, body).await
     }
 
     /// # Errors

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_codec::{QoS, ReasonCode, RetainHandling, Version};
+use corqtt_events::dead_letters::NotResent;
 use humantime::format_duration;
 
 use super::Relay;
@@ -159,7 +160,9 @@ impl Relay<'_> {
             }
             (Request::Resend(reply_to), refusal) => {
                 drop(reply_to.send(refusal.map_or(Ok(()), |why| {
-                    Err(format!("the remote refuses it with {why}"))
+                    Err(NotResent::Refused(format!(
+                        "the remote refuses it with {why}"
+                    )))
                 })));
             }
             (Request::Release, _) => {}

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use corqtt_codec::{Message, namespace};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, OTHER_TENANT};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent, OTHER_TENANT};
 use corqtt_port::kernel::wall_ms;
 use corqtt_settings::sinks::SinkSettings;
 use corqtt_settings::sources::EVERY_TENANT;
@@ -71,7 +71,10 @@ impl Worker {
             }
             Work::Resend(Resend { message, reply_to }) => {
                 let outcome = self.resend(&mut writer, &message).await;
-                drop(reply_to.send(outcome.clone().map_err(String::from).flatten()));
+                drop(reply_to.send(match outcome.clone() {
+                    Ok(answer) => answer.map_err(NotResent::Refused),
+                    Err(failure) => Err(NotResent::Unavailable(failure.into())),
+                }));
                 drop(outcome?);
             }
         }

@@ -197,13 +197,17 @@ pub(super) fn dead_letters(ctl: &Context, order: &LetterOrder) -> Result<()> {
         count: row["count"].as_u64().filter(|_| id.is_none()).unwrap_or(1),
     }));
     let count = holders.iter().map(|holder| holder.count).sum();
+    let of_tenant = ctl.flags.tenant.as_ref();
+    let of_tenant = of_tenant.map_or_else(String::new, |name| format!(" in the tenant {name}"));
     if holders.is_empty() {
         ctl.check_complete()?;
         let hint = match Vec::from_iter(names).join(", ") {
             names if names.is_empty() => names,
             names => format!("; these sources have some: {names}"),
         };
-        return Err(Exit::NotFound.because(format!("{source} has no dead letters{hint}")));
+        return Err(
+            Exit::NotFound.because(format!("{source} has no dead letters{of_tenant}{hint}"))
+        );
     } else if holders.len() > 1 && id.is_some() {
         return Err(Exit::Usage.because("several nodes have such letters, so --id needs --node"));
     }
@@ -214,7 +218,9 @@ pub(super) fn dead_letters(ctl: &Context, order: &LetterOrder) -> Result<()> {
         }
         resend(ctl, &holders)?;
     } else if order.delete {
-        ctl.confirm(&format!("this deletes {count} dead letters of {source}"))?;
+        ctl.confirm(&format!(
+            "this deletes {count} dead letters of {source}{of_tenant}"
+        ))?;
         let mut deleted = 0;
         for Holder { query, .. } in &holders {
             let answer = ctl.ask(Method::DELETE, &format!("{LETTERS_ROUTE}/messages{query}"))?;
@@ -266,23 +272,32 @@ fn has_retained(ctl: &Context, holders: &[Holder]) -> Result<bool> {
 fn resend(ctl: &Context, holders: &[Holder]) -> Result<()> {
     let (mut sent, mut failed, mut error) = (0, 0, None);
     for Holder { query, .. } in holders {
+        let mut resume = None::<String>;
         loop {
-            let step = ctl.ask(Method::POST, &format!("{LETTERS_ROUTE}/resend{query}"))?;
+            let path = format!("{LETTERS_ROUTE}/resend{query}");
+            let path = with_query(&path, &[("resume", resume.as_deref())]);
+            let step = ctl.ask(Method::POST, &path)?;
             sent += step["sent"].as_u64().unwrap_or_default();
-            // each request begins with the letters that have failed before
-            if step["complete"] != false || step["sent"] == 0 {
+            resume = step["resume"].as_u64().map(|id| id.to_string());
+            // 0.5.0 has no `resume`, and begins each request with the letters that have failed before
+            if resume.is_some() || step["complete"] != false {
                 failed += step["failed"].as_u64().unwrap_or_default();
-                error = error.or_else(|| step["error"].as_str().map(str::to_owned));
-                break;
+                error = step["error"].as_str().map(str::to_owned).or(error);
+                if resume.is_none() {
+                    break;
+                }
             }
-            tell(&format!("sent {}", counted(sent, "letter")));
+            tell(&format!(
+                "sent {}; {failed} failed",
+                counted(sent, "letter")
+            ));
         }
     }
     let answer = json!({"sent": sent, "failed": failed, "error": error});
     ctl.changed(&answer, &format!("sent {}", counted(sent, "letter")))?;
     match error {
         Some(error) => Err(Exit::Failed.because(format!(
-            "{failed} letters have failed again, and stay with those behind them: {error}"
+            "{failed} letters have failed again, and all that were not sent stay: {error}"
         ))),
         None => Ok(()),
     }

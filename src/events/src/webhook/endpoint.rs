@@ -169,6 +169,15 @@ impl Failure {
         matches!(self, Self::Status { status, .. } if matches!(status.as_u16(), 400 | 413 | 422))
     }
 
+    /// Whether any other body would fail too.
+    pub(super) const fn is_outage(&self) -> bool {
+        match self {
+            Self::Connection(_) => true,
+            Self::Closed | Self::Timeout => false,
+            Self::Status { status, .. } => matches!(status.as_u16(), 401 | 410 | 429 | 502 | 503),
+        }
+    }
+
     pub(super) const fn answer(&self) -> Answer {
         match self.is_rejection() {
             true => Answer::Refused,

@@ -68,7 +68,7 @@ impl Waiting {
     pub(super) fn open(directory: &Path) -> anyhow::Result<Self> {
         let names = ["the file of a webhook's waiting events", "buffer.path"];
         Ok(Self {
-            lists: Arc::new(Lists::open(directory.join("waiting.redb"), names)?),
+            lists: Arc::new(Lists::open(directory.join("waiting.redb"), names, |_| "")?),
             added: Notify::new(),
             errors: Mutex::default(),
             progress: Mutex::default(),
@@ -204,9 +204,14 @@ impl Waiting {
         while group.items.is_empty() && began.elapsed() < TURN_MAX {
             let (list, is_rejected) = (client_id.to_owned(), group.is_rejected());
             let read = move |lists: &Lists| {
-                let mut values = lists.read(&list, ALL, PAGE)?;
+                let mut values = lists.read(&list, ALL, None, PAGE)?;
                 if let Some((last, _)) = values.last().filter(|_| is_rejected) {
-                    values.append(&mut lists.read(&list, last + 1..=u64::MAX, REJECTED_PAGE)?);
+                    values.append(&mut lists.read(
+                        &list,
+                        last + 1..=u64::MAX,
+                        None,
+                        REJECTED_PAGE,
+                    )?);
                 }
                 Ok(values)
             };
@@ -233,7 +238,7 @@ impl Waiting {
                 first..=group.items.front().map_or(last, |next| next.position - 1),
             );
             if !done.is_empty() {
-                self.on_disk(move |lists| lists.remove(&list, done, u64::MAX))
+                self.on_disk(move |lists| lists.remove(&list, done, None, u64::MAX))
                     .await?;
             }
         }

@@ -3,13 +3,15 @@
 
 use axum::Json;
 use axum::response::Response;
+use corqtt_cluster::ProtocolLevel;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::local::dead_letters::{
     DEAD_LETTERS, DELETE_LETTERS, Deleted, LetterPage, LetterSource, READ_LETTERS, Selection,
+    is_shared,
 };
-use super::resend::{Resent, run};
+use super::resend::{Resent, Resumption, run};
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::Params;
 use crate::http::scoped::Scoped;
@@ -24,20 +26,42 @@ pub(super) struct PageSize {
     page_size: Option<u64>,
 }
 
-fn check_scope(sources: &Sources, Selection { source, .. }: &Selection) -> Result<(), Failure> {
-    if !sources.has_receiver(source) {
-        let detail = format!("{source} does not belong to this tenant");
-        return Err(Failure::not_found(detail));
-    }
-    Ok(())
+/// Whether all nodes can tell the tenants of one source apart. A node of 0.5.0 would answer for, or delete, all its letters.
+fn selects_tenants(sources: &Sources) -> bool {
+    let mut cluster = sources.cluster.iter();
+    cluster.all(|cluster| cluster.protocol_level() >= ProtocolLevel::TENANT_LETTERS)
 }
 
-/// Each bridge and webhook that has dead letters, by node.
+fn check_scope(sources: &Sources, source: &str) -> Result<(), Failure> {
+    if sources.has_receiver(source) {
+        Ok(())
+    } else if !is_shared(sources, source) {
+        let detail = format!("{source} does not belong to this tenant");
+        Err(Failure::not_found(detail))
+    } else if !selects_tenants(sources) {
+        Err(Failure::conflict(format!(
+            "{source} serves all tenants, and a node of 0.5.0 or earlier cannot select one; upgrade all nodes, or repeat this without the tenant"
+        )))
+    } else {
+        Ok(())
+    }
+}
+
+/// Each bridge, sink and webhook that has dead letters, by node. With a tenant, only that tenant's letters count.
 #[utoipa::path(get, path = "/api/v1/dead-letters", tag = "dead letters", params(Scoped), responses((status = OK, body = Vec<LetterSource>)))]
 pub(super) async fn list(Scoped(sources): Scoped) -> Response {
     let mut gathered = DEAD_LETTERS.gather(&sources, &()).await;
     let mut all: Vec<_> = gathered.items().collect();
-    all.retain(|row| sources.has_receiver(&row.source));
+    all.retain(|row| {
+        let is_selectable = check_scope(&sources, &row.source).is_ok();
+        if !is_selectable
+            && is_shared(&sources, &row.source)
+            && !gathered.missing.contains(&row.node)
+        {
+            gathered.missing.push(row.node.clone());
+        }
+        is_selectable
+    });
     all.sort_by(|one, other| one.source.cmp(&other.source));
     gathered.respond(all)
 }
@@ -49,7 +73,7 @@ pub(super) async fn read(
     Params(selection): Params<Selection>,
     Params(size): Params<PageSize>,
 ) -> Answer<LetterPage> {
-    check_scope(&sources, &selection)?;
+    check_scope(&sources, &selection.source)?;
     let args = (
         selection,
         size.page_size.unwrap_or(20).clamp(1, PAGE_SIZE_MAX),
@@ -64,19 +88,20 @@ pub(super) async fn delete(
     Scoped(sources): Scoped,
     Params(selection): Params<Selection>,
 ) -> Answer<Deleted> {
-    check_scope(&sources, &selection)?;
+    check_scope(&sources, &selection.source)?;
     let deleted = DELETE_LETTERS.ask_named(&sources, selection.node.as_deref(), &selection);
     deleted.await.map(Json)
 }
 
 /// Sends dead letters again, oldest first, and deletes those that the receiver accepts.
-#[utoipa::path(post, path = "/api/v1/dead-letters/resend", tag = "dead letters", params(Scoped, Selection), responses((status = OK, body = Resent)))]
+#[utoipa::path(post, path = "/api/v1/dead-letters/resend", tag = "dead letters", params(Scoped, Selection, Resumption), responses((status = OK, body = Resent)))]
 pub(super) async fn resend(
     Scoped(sources): Scoped,
     Params(selection): Params<Selection>,
+    Params(resumption): Params<Resumption>,
 ) -> Answer<Resent> {
-    check_scope(&sources, &selection)?;
+    check_scope(&sources, &selection.source)?;
     // a task of its own deletes what was sent, even if the caller leaves
-    let ended = tokio::spawn(run(sources, selection)).await;
+    let ended = tokio::spawn(run(sources, selection, resumption)).await;
     ended.expect("a panic ends the process").map(Json)
 }

@@ -78,7 +78,7 @@ const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
 ];
 
 /// The pages that can show one tenant.
-const OF_TENANT: [&str; 9] = [
+const OF_TENANT: [&str; 10] = [
     "clients",
     "traces",
     "topics",
@@ -88,6 +88,7 @@ const OF_TENANT: [&str; 9] = [
     "publish",
     "auth",
     "bans",
+    "dead-letters",
 ];
 
 pub(super) fn frame(context: &Context, page: &Page) -> Markup {
@@ -140,7 +141,7 @@ pub(super) fn frame(context: &Context, page: &Page) -> Markup {
 /// Chooses whose clients, topics or users a page shows. `shell.js` follows a change.
 fn tenant_choice(context: &Context, page: &Page) -> Markup {
     let names = BTreeSet::from_iter(context.tenants.iter().chain(&context.tenant));
-    let lists_all = matches!(page.name, "auth" | "traces" | "groups");
+    let lists_all = matches!(page.name, "auth" | "traces" | "groups" | "dead-letters");
     html! {
         @if !names.is_empty() {
             div class="field" {

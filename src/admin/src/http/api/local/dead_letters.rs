@@ -8,7 +8,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corqtt_codec::namespace::ALL_TENANTS;
 use corqtt_codec::{Message, QoS};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent, Owner};
+use corqtt_settings::sources::EVERY_TENANT;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -44,10 +45,16 @@ pub(crate) const FETCH_LETTERS: NodeRequest<Selection, Vec<(u64, String)>> =
     NodeRequest::slow("FetchLetters", |sources, args| {
         Box::pin(fetch(sources, args))
     });
-/// To the node that runs the letter's bridge, or else has the letter.
+/// To the node that runs the letter's bridge, or else has the letter. It fails if the receiver would take no letter now.
 pub(crate) const SEND_LETTER: NodeRequest<Sending, Result<(), String>> =
     NodeRequest::slow("SendLetter", |sources, args| {
-        Box::pin(async move { Ok(send(sources, args).await) })
+        Box::pin(async move {
+            match send(sources, args).await {
+                Ok(()) => Ok(Ok(())),
+                Err(NotResent::Refused(why)) => Ok(Err(why)),
+                Err(NotResent::Unavailable(why)) => Err(Failure::conflict(why)),
+            }
+        })
     });
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,7 +69,7 @@ pub(crate) struct LetterSource {
     /// `bridge/NAME`, `sink/NAME` or `webhook/NAME`.
     pub(crate) source: String,
     /// Empty on a single broker.
-    node: String,
+    pub(crate) node: String,
     count: u64,
     bytes: u64,
 }
@@ -129,8 +136,25 @@ pub(crate) struct Deleted {
     pub(crate) deleted: u64,
 }
 
+/// Whether a source serves all tenants.
+pub(crate) fn is_shared(sources: &Sources, source: &str) -> bool {
+    sources.tenant_of_receiver(source).flatten().as_deref() == Some(EVERY_TENANT)
+}
+
+/// Selects the letters of the request's tenant. A request without one has them all.
+fn owner(sources: &Sources, source: &str) -> Option<Owner> {
+    let namespace = sources.scope.namespace()?;
+    Some(Owner::new(namespace, sources.has_receiver(source)))
+}
+
 fn list(sources: &Sources) -> Vec<LetterSource> {
-    let sizes = sources.dead_letters.iter().flat_map(|store| store.sizes());
+    let sizes = sources
+        .dead_letters
+        .iter()
+        .flat_map(|store| match sources.scope.namespace() {
+            Some(_) => store.sizes_of(|source| owner(sources, source)),
+            None => store.sizes(),
+        });
     let describe = |(source, size): (_, corqtt_events::dead_letters::Size)| LetterSource {
         source,
         node: own_name(sources),
@@ -188,7 +212,8 @@ async fn read(sources: &Sources, selection: &Selection, limit: u64) -> Result<Le
 }
 
 async fn delete(sources: &Sources, selection: &Selection) -> Result<Deleted, Failure> {
-    let removed = store(sources)?.remove(selection.source.clone(), selection.ids());
+    let owner = owner(sources, &selection.source);
+    let removed = store(sources)?.remove(selection.source.clone(), selection.ids(), owner);
     let deleted = removed.await.map_err(unreadable)?;
     Ok(Deleted { deleted })
 }
@@ -209,14 +234,15 @@ pub(crate) fn decode(letter: &str) -> Result<DeadLetter, String> {
     letter.ok_or_else(|| "the letter has another format; upgrade all nodes".to_owned())
 }
 
-async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), String> {
-    let letter = decode(letter)?;
+async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), NotResent> {
+    let letter = decode(letter).map_err(NotResent::Refused)?;
     let name = source.split_once('/').map_or(&**source, |(_, name)| name);
     match letter.content {
         Content::Event { id, .. } => {
-            let webhook =
-                webhooks::find(sources, name).ok_or("the settings no longer have this webhook")?;
-            webhook.resend(id, &letter.payload).await.map(drop)
+            let is_gone =
+                || NotResent::Unavailable("the settings no longer have this webhook".to_owned());
+            let webhook = webhooks::find(sources, name).ok_or_else(is_gone)?;
+            webhook.resend(id, &letter.payload).await
         }
         Content::Message {
             is_outbound,
@@ -238,10 +264,9 @@ async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result
                 Some(bridges) => bridges.resend(source, message).await,
                 None => {
                     let topic = local_topic(sources, source, &message.topic);
-                    message.topic = topic.map_err(|failure| failure.detail)?.into();
-                    publish(sources, message)
-                        .await
-                        .map_err(|failure| failure.detail)
+                    let refused = |failure: Failure| NotResent::Refused(failure.detail);
+                    message.topic = topic.map_err(refused)?.into();
+                    publish(sources, message).await.map_err(refused)
                 }
             }
         }
@@ -289,6 +314,7 @@ async fn stored(
     selection: &Selection,
     limit: u64,
 ) -> Result<Vec<(u64, DeadLetter)>, Failure> {
-    let letters = store(sources)?.read(selection.source.clone(), selection.ids(), limit);
+    let owner = owner(sources, &selection.source);
+    let letters = store(sources)?.read(selection.source.clone(), selection.ids(), owner, limit);
     letters.await.map_err(unreadable)
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// What bridges and webhooks have set aside.
+// What bridges, sinks and webhooks have set aside.
 
-import { get, list, send, url } from '../lib/api.js';
+import { context, get, list, send, url } from '../lib/api.js';
 import { find, h, render } from '../lib/dom.js';
 import { bytes, count, plural } from '../lib/format.js';
 import { notify, openDialog, parameter } from '../lib/forms.js';
@@ -25,13 +25,16 @@ let poller;
  */
 function buttons(selection, what) {
   async function resend() {
-    let total = 0;
-    for (let isComplete = false; !isComplete; ) {
-      const { sent, error, complete } = await send('POST', url(`${ROUTE}/resend`, selection));
-      [total, isComplete] = [total + sent, complete];
+    let [total, failures, reason] = [0, 0, ''];
+    /** @type {number | undefined} */
+    let resume;
+    do {
+      /** @type {{sent: number, failed: number, error: string | null, resume?: number}} */
+      const step = await send('POST', url(`${ROUTE}/resend`, { ...selection, resume }));
+      [total, failures, reason, resume] = [total + step.sent, failures + step.failed, step.error ?? reason, step.resume];
       poller.refresh();
-      if (isComplete && error) throw new Error(`${count(total)} sent, and the rest stays: ${error}`);
-    }
+    } while (resume !== undefined);
+    if (reason) throw new Error(`${count(total)} sent, ${count(failures)} failed again, and the rest stays: ${reason}`);
     notify(`${plural(total, 'letter')} sent.`);
   }
   async function remove() {
@@ -56,7 +59,7 @@ function sourceRow({ source, node, count: letters, bytes: size }) {
     source: link('dead-letters', { source, node }, node ? `${source} on ${node}` : source),
     count: count(letters),
     bytes: bytes(size),
-    actions: actions(...buttons({ source, node }, 'all letters')),
+    actions: actions(...buttons({ source, node }, context.tenant ? `all letters of the tenant ${context.tenant}` : 'all letters')),
   };
   return { key: `${source} ${node}`, cells };
 }
