@@ -13,7 +13,7 @@ from pathlib import Path
 
 import paho.mqtt.client as paho
 
-from auth.databases import DATABASE, Postgres
+from auth.databases import DATABASE, LOGIN, Postgres
 from harness import V311, wire
 from harness.broker import TARGET, SpawnedBroker, resident_bytes
 from harness.ports import free_ports
@@ -135,6 +135,24 @@ def postgresql(directory: Path, count: int, rounds: int) -> None:
     show(results, "the sink")
 
 
+def upsert(directory: Path, count: int, rounds: int) -> None:
+    """`keep-last-by` for 20,000 devices."""
+    messages = [b'{"id": %d, "time": %d, "value": 21.5}' % (number % 20_000, number) for number in range(count)]
+    sources = {"id": "payload.id", "time": "payload.time", "celsius": "payload.value"}
+    keys = {"unique": ["id"], "keep-last-by": "time"}
+    with contextlib.closing(Usual()) as server:
+        table = Table(server, directory, "id int PRIMARY KEY, time bigint, celsius float8")
+        server.sql(f"GRANT SELECT, UPDATE ON {table.name} TO {LOGIN}")
+
+        def rate() -> float:
+            server.sql(f"TRUNCATE {table.name}; CHECKPOINT")
+            found = rate_of_sink(lambda **more: table.sink(sources, postgresql=keys, **more), messages)
+            assert table.rows("max(time) AS last") == [{"last": count - 1}]
+            return found
+
+        show([{"an upsert": rate()} for _ in range(rounds)], "an upsert")
+
+
 def influxdb(directory: Path, count: int, rounds: int) -> None:
     with contextlib.closing(Influx(body_bytes_max=25_000_000)) as server:
 
@@ -167,7 +185,7 @@ def outage(directory: Path, _count: int, _rounds: int) -> None:
 
 
 def main() -> None:
-    runs = {run.__name__: run for run in (postgresql, influxdb, outage)}
+    runs = {run.__name__: run for run in (postgresql, upsert, influxdb, outage)}
     parser = argparse.ArgumentParser(prog="scripts/measure.sh sinks", description=__doc__)
     parser.add_argument("--only", choices=runs)
     parser.add_argument("--messages", type=int, default=1_000_000)
