@@ -12,6 +12,7 @@ use corqtt_cluster::is_member_directory;
 use corqtt_events as events;
 use corqtt_events::kafka;
 use corqtt_redis::Connector;
+use corqtt_settings::ineffective::{self, Selector};
 use corqtt_settings::{
     ExtendedSettings, Level, Limit, OPTIONAL_DIRS, Settings, SettingsError, StorageSync,
     StorageWay, without_secrets,
@@ -184,7 +185,7 @@ fn would_run(
     }
     list_events(settings, &mut item);
     list_limit_and_log(settings, &mut item);
-    add_remarks(&mut text, settings, auth);
+    add_remarks(&mut text, settings, auth, bridge);
     text
 }
 
@@ -290,7 +291,12 @@ fn list_limit_and_log(settings: &ExtendedSettings, item: &mut impl FnMut(&str, &
     }
 }
 
-fn add_remarks(text: &mut String, settings: &ExtendedSettings, auth: Option<&auth::Config>) {
+fn add_remarks(
+    text: &mut String,
+    settings: &ExtendedSettings,
+    auth: Option<&auth::Config>,
+    bridge: Option<&kafka::Config>,
+) {
     if !settings.named.is_empty() {
         text.push_str("named settings:\n");
         for named in &settings.named {
@@ -298,8 +304,12 @@ fn add_remarks(text: &mut String, settings: &ExtendedSettings, auth: Option<&aut
             *text += &format!("  {name} = {value} ({origin})\n");
         }
     }
+    let selectors = ineffective::selectors(&settings.in_force);
+    let selectors = selectors.iter().chain(bridge.map(kafka::Config::selector));
+    let mut warnings = Vec::from_iter(selectors.flat_map(Selector::warnings));
+    warnings.extend_from_slice(&settings.access_warnings);
     let notices = settings.notices.iter().map(|notice| &notice.text);
-    let notices = notices.filter(|text| !settings.access_warnings.contains(text));
+    let notices = notices.filter(|text| !warnings.contains(text));
     let expiring = tls::expiry::warnings();
     let notes: Vec<_> = notices.chain(&expiring).collect();
     if !notes.is_empty() {
@@ -309,7 +319,7 @@ fn add_remarks(text: &mut String, settings: &ExtendedSettings, auth: Option<&aut
         }
     }
     // warnings come last, where they are hardest to miss
-    let of_settings = settings.access_warnings.iter().map(String::as_str);
+    let of_settings = warnings.iter().map(String::as_str);
     for warning in of_settings.chain(auth.into_iter().flat_map(auth::Config::warnings)) {
         *text += &format!("WARNING: {warning}\n");
     }

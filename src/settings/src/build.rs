@@ -33,7 +33,7 @@ use super::{
     BridgeSettings, ExtendedSettings, Notice, Program, Settings, SettingsError, StoredQueueLimits,
     shared_addresses,
 };
-use super::{in_force, kept_name};
+use super::{in_force, ineffective, kept_name};
 
 impl Sources<'_> {
     /// Builds the settings. `problems` are those that were found while the sources were read.
@@ -119,6 +119,11 @@ impl Builder<'_> {
         };
         settings.in_force = in_force::document(&settings, values);
         self.check_together(&settings);
+        for selector in ineffective::selectors(&settings.in_force) {
+            let level = log::Level::Warn;
+            let notices = selector.warnings().map(|text| Notice { level, text });
+            settings.notices.extend(notices);
+        }
         let stored_queues =
             StoredQueueLimits::of(&settings, values.get("mqtt.limits.queued-bytes"));
         match SettingsError::of(self.problems) {

@@ -27,6 +27,8 @@ mod events;
 mod extended;
 mod in_force;
 #[doc(hidden)]
+pub mod ineffective;
+#[doc(hidden)]
 pub mod kept_name;
 mod layers;
 mod nearest;

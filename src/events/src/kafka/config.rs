@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use corqtt_codec::TopicFilter;
 use corqtt_port::bridge::Rules;
+use corqtt_settings::ineffective::Selector;
 use corqtt_settings::side_file::{self, Block, Field};
 use corqtt_settings::{Address, BufferFull, ExtendedSettings, Host, Secret, SettingsError};
 use corqtt_tls as tls;
 use kafka_protocol::records::Compression;
 
+use super::ineffective;
 use super::routes::{KeyTemplate, Route, Routes, Value};
 use crate::buffer::{Limits, Writes};
 
@@ -40,6 +42,7 @@ pub struct Config {
     pub(super) filters: Rules,
     pub(super) routes: Arc<Routes>,
     pub(super) buffer: BufferOptions,
+    selector: Selector,
 }
 
 /// The values of `kafka-options.balancer`.
@@ -95,6 +98,11 @@ impl Config {
         side_file::parse("b.yml", text, |root| Self::build(root, "n1"))
     }
 
+    /// The rules and routes that no message can take.
+    pub const fn selector(&self) -> &Selector {
+        &self.selector
+    }
+
     /// The most that the buffer holds. Where acknowledgements wait, all of it is on disk.
     pub(super) const fn capacity_bytes(&self) -> u64 {
         self.buffer.limits.capacity_bytes(self.writes())
@@ -123,8 +131,10 @@ impl Config {
         let _ = options.take("required-acks").number(-1..=1);
         let mut rules = root.take("rules").block();
         let routes = root.take("routes").items().into_iter();
-        let routes = routes.map(|item| route(&mut item.block())).collect();
+        let routes = Vec::from_iter(routes.map(|item| route(&mut item.block())));
+        let topics = rule_list(rules.take("topics"));
         Self {
+            selector: ineffective::check(&topics, &routes),
             node: node.to_owned(),
             kafka,
             balancer: balancer.unwrap_or(Balancer::LeastBytes),
@@ -132,8 +142,8 @@ impl Config {
             acks_wait,
             has_extra_fields: root.take("extra-fields").bool().unwrap_or(false),
             has_sequence: root.take("sequence").bool().unwrap_or(false),
-            topics: rule_list(rules.take("topics")),
-            filters: rule_list(rules.take("filters")),
+            topics: Rules::new(&topics),
+            filters: Rules::new(&rule_list(rules.take("filters"))),
             routes: Arc::new(Routes::new(topic, routes)),
             buffer: buffer(&mut root.take("buffer").block(), node, acks_wait),
         }
@@ -240,12 +250,12 @@ fn topic(field: Field<'_>) -> String {
     topic.unwrap_or_default()
 }
 
-fn rule_list(field: Field<'_>) -> Rules {
+fn rule_list(field: Field<'_>) -> Vec<String> {
     let expected = "a rule in which + and # are whole levels, and # is the last one";
     let read = |text: &str| Rules::is_valid(text).then(|| text.to_owned());
     let items = field.items();
     let rules = items.iter().filter_map(|item| item.parse(expected, read));
-    Rules::new(&rules.collect::<Vec<_>>())
+    rules.collect()
 }
 
 fn route(block: &mut Block<'_>) -> Route {

@@ -69,12 +69,19 @@ impl Health {
             Cause::Connection | Cause::Authentication => self.states.contains(&state),
             _ => self.states[queue] == state,
         };
+        let brokers = self.config.kafka.brokers.join(",");
+        let symptom = match cause {
+            Cause::Connection => format!("cannot reach Kafka at {brokers}"),
+            Cause::Authentication => format!("cannot log in to Kafka at {brokers}"),
+            _ => format!("cannot write the Kafka topic {topic}"),
+        };
+        self.metrics
+            .set_failure(format!("its bridge {symptom} ({error}); {advice}"));
         self.set(queue, state);
         self.metrics.count_error(cause);
         if is_known {
             return;
         }
-        let brokers = self.config.kafka.brokers.join(",");
         match cause {
             Cause::Connection => {
                 log::warn!(brokers = brokers, error = error; "cannot reach Kafka, retrying; records wait in the bridge's buffer; {advice}");

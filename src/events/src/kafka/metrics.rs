@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The bridge's counters and gauges.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
 use corqtt_port::bridge::Backlog;
+use corqtt_port::locks::lock;
+use corqtt_settings::ineffective::Selector;
 
 use crate::buffer;
 
@@ -39,19 +41,38 @@ pub struct Metrics {
     pub(super) buffer: Arc<buffer::Metrics>,
     /// The brokers and the default topic.
     place: String,
+    selector: Option<Selector>,
+    /// The last failure, with its next step.
+    failure: Mutex<Option<String>>,
     errors: [AtomicU64; CAUSES.len()],
 }
 
 impl Metrics {
-    pub(super) fn new(backlog: Arc<Backlog>, place: String) -> Self {
+    pub(super) fn new(backlog: Arc<Backlog>, place: String, selector: Selector) -> Self {
         Self {
             buffer: Arc::new(buffer::Metrics {
                 backlog,
                 ..Default::default()
             }),
             place,
+            selector: Some(selector),
             ..Self::default()
         }
+    }
+
+    /// The rules and routes that no message can take.
+    pub const fn selector(&self) -> Option<&Selector> {
+        self.selector.as_ref()
+    }
+
+    pub(super) fn set_failure(&self, text: String) {
+        *lock(&self.failure) = Some(text);
+    }
+
+    /// Why the bridge is not up, and the next step.
+    pub fn failure(&self) -> String {
+        let last = lock(&self.failure).clone();
+        last.unwrap_or_else(|| "its bridge cannot reach Kafka".to_owned())
     }
 
     pub(super) fn count_error(&self, cause: Cause) {

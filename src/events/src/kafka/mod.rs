@@ -6,6 +6,7 @@
 mod client;
 mod config;
 mod health;
+mod ineffective;
 mod metrics;
 mod partitioner;
 mod producer;
@@ -51,7 +52,11 @@ impl KafkaSink {
             config.routes.default_topic,
             config.kafka.brokers.join(", ")
         );
-        let metrics = Arc::new(Metrics::new(backlog.clone(), place));
+        for warning in config.selector().warnings() {
+            log::warn!("{warning}");
+        }
+        let metrics = Metrics::new(backlog.clone(), place, config.selector().clone());
+        let metrics = Arc::new(metrics);
         let reserve = Arc::new(Reserve::new(config.clone(), backlog.clone()));
         let options = Options {
             owner: "the bridge".to_owned(),

@@ -112,11 +112,6 @@ impl Builder<'_> {
                 "events",
                 format_args!("list at least one of {expected}"),
             );
-        } else if !topics.is_empty() && !events.contains(&EventName::Publish) {
-            self.warn(format!(
-                "{}: topics does nothing unless events lists message.publish",
-                item.0
-            ));
         }
         let tenant = self.tenant(&item.1, &key("tenant"), true);
         Selection {
