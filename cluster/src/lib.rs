@@ -46,7 +46,7 @@ pub use core::{
     is_member_directory, set_raft_files_aside, verify_raft_directory,
 };
 #[doc(hidden)]
-pub use core::{BrokenLink, StartNotices, found_with_records};
+pub use core::{BrokenLink, NetworkFault, StartNotices, found_with_records};
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};
 pub use entry::{

@@ -54,20 +54,26 @@ pub(crate) async fn accept(
                 let endpoint = endpoint.clone();
                 links.spawn(async move {
                     if let Some(caller) = endpoint.accept_through(tunnel, relay).await {
-                        serve(caller, answers, called, ends).await;
+                        serve(caller, false, answers, called, ends).await;
                     }
                 });
             }
             caller = endpoint.accept() => {
                 let Some(caller) = caller else { return };
-                links.spawn(serve(caller, answers, called, ends));
+                links.spawn(serve(caller, true, answers, called, ends));
             }
         }
         while links.try_join_next().is_some() {}
     }
 }
 
-async fn serve(caller: Caller, answers: Answering, called: mpsc::Sender<Called>, ends: TunnelEnds) {
+async fn serve(
+    caller: Caller,
+    is_direct: bool,
+    answers: Answering,
+    called: mpsc::Sender<Called>,
+    ends: TunnelEnds,
+) {
     let from = caller.remote();
     let pending = match caller.handshake().await {
         Ok(pending) => pending,
@@ -81,6 +87,7 @@ async fn serve(caller: Caller, answers: Answering, called: mpsc::Sender<Called>,
     let Some((hello, arrivals)) = admit(pending, &answers).await else {
         return;
     };
+    let _incoming = is_direct.then(|| answers.shared.callers.add_link(&hello, from));
     // the receiver is gone when this node shuts down
     let _ = called.send((hello.node, hello.links)).await;
     answer(&hello, &arrivals, answers, ends).await;

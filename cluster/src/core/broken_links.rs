@@ -22,7 +22,7 @@ pub struct BrokenLink {
 pub(super) struct BrokenLinks {
     /// The relay of each peer whose link has one.
     relays: Mutex<BTreeMap<NodeId, NodeId>>,
-    /// The peers that gossip has heard without a link for longer than it takes to notice a killed node.
+    /// The peers that gossip has heard, or that call this node, without a link for longer than it takes to notice a killed node.
     unlinked: Mutex<BTreeSet<NodeId>>,
     /// Each tunnel that this node relays for two others holds a clone.
     tunnels: Arc<()>,
@@ -39,6 +39,10 @@ impl BrokenLinks {
 
     pub(super) fn set_unlinked(&self, peers: BTreeSet<NodeId>) {
         *lock(&self.unlinked) = peers;
+    }
+
+    pub(super) fn unlinked(&self) -> BTreeSet<NodeId> {
+        lock(&self.unlinked).clone()
     }
 
     /// This node counts as a relay for as long as the result lives.

@@ -133,6 +133,7 @@ impl Shared {
                     if refused.should_log(address, Door::Gossip, Instant::now()) {
                         log::warn!(node = name.as_str(), address:% = address, cause = cause; "gossip refused a node");
                     }
+                    self.callers.add_refusal(address, name, cause);
                 }
             }
         }
@@ -163,7 +164,12 @@ impl Shared {
             // a set, because most seeds are in `known` too, and a join costs a TLS handshake and an exchange of all members
             let wanted: BTreeSet<String> = seeds.chain(known).collect();
             let not_joined = gossip.join(Vec::from_iter(wanted), is_back).await;
-            let news = lock(&self.join_failures).news(not_joined);
+            let news = {
+                let mut failures = lock(&self.join_failures);
+                let news = failures.news(not_joined, Instant::now());
+                failures.set_reached(&self.settings.seeds);
+                news
+            };
             for (target, cause) in news {
                 log::warn!(address = target.as_str(), cause = cause.as_str(); "cannot reach seed, retrying");
             }

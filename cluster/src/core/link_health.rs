@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reports problems of the network path to a peer. A problem is logged once, and again if it returns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,7 +63,9 @@ impl Shared {
         let mut streaks: BTreeMap<NodeId, Streak> = BTreeMap::new();
         loop {
             next_tick(LOOK_PERIOD).await;
-            let alive = self.alive(|peer| peer.node != self.me);
+            let mut alive = BTreeSet::from_iter(self.alive(|peer| peer.node != self.me));
+            // gossip keeps losing a node that advertises a wrong address
+            alive.extend(self.callers.linked());
             streaks.retain(|node, _| alive.contains(node));
             for peer in alive {
                 self.look_at_link(peer, streaks.entry(peer).or_default());

@@ -14,6 +14,7 @@ mod admin;
 mod announce;
 mod backup;
 mod broken_links;
+mod callers;
 mod comparison;
 mod damage;
 mod deaths;
@@ -32,6 +33,7 @@ mod ledger;
 mod link_health;
 mod local_node;
 mod metrics;
+mod network_faults;
 mod node;
 mod not_ready;
 mod pace;
@@ -68,6 +70,8 @@ pub use event::{CoreEvent, OwnRows};
 pub use handle::Proposer;
 pub use local_node::is_member_directory;
 pub use metrics::{CoreMetrics, GossipMetrics, PeerMetrics, StatisticsAsked};
+#[doc(hidden)]
+pub use network_faults::NetworkFault;
 pub use node::{Opened, StopMode, begin, begin_with};
 pub use records::RecordError;
 #[doc(hidden)]

@@ -19,6 +19,7 @@ use super::accept::{self, Answering};
 use super::admin::Admin;
 use super::announce::{Announcer, Pushed};
 use super::broken_links::BrokenLinks;
+use super::callers::Callers;
 use super::event::{CoreEvent, OnEvent, OwnRows, Provide};
 use super::handle::Proposer;
 use super::hello::Hello;
@@ -165,6 +166,7 @@ pub async fn begin_with(
         starts: Mutex::default(),
         totals: LinkTotals::default(),
         broken_links: BrokenLinks::default(),
+        callers: Callers::default(),
         statistics: Statistics::default(),
         admin: Admin::default(),
         strangers,

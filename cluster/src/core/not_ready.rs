@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides when to log why this node cannot reach its cluster: once, and again when the cause changes or returns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -20,27 +20,76 @@ pub(super) const AWAITS_PEERS: &str = "no cluster found yet; start the other nod
 /// The not-ready reason of a node that a seed or member refuses.
 pub(super) const WRONG_SECRET: &str =
     "other nodes have another cluster secret; give all nodes the same cluster.secret-file";
+/// The not-ready reasons of a new node and of a member whose packets to all other nodes vanish.
+pub(super) const NO_SEED_ANSWERS: &str = "no cluster found, and no seed answers; start the other nodes, open the gossip port (cluster.bind-port) for TCP and UDP, and check cluster.members";
+pub(super) const NO_PEER_ANSWERS: &str = "most voters have to be up and to reach each other, but none answers; start their machines, and open the gossip port (cluster.bind-port) for TCP and UDP";
+/// The not-ready reason of a node whose peers run, but have no link.
+pub(super) const NO_LINKS: &str = "other nodes run, but its links to them do not come up; open the UDP peer-port between all nodes, and check cluster.advertise-addr";
 /// The not-ready reason when there is a cluster but no leader.
 pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach each other";
 
-/// The addresses that gossip failed to join in its last attempt, each with the cause.
+/// The addresses that gossip failed to join in its last attempt, and the seeds that it has ever reached.
 #[derive(Debug, Default)]
-pub(super) struct JoinFailures(BTreeMap<String, String>);
+pub(super) struct JoinFailures {
+    /// Each with the cause, and since when the address fails.
+    failing: BTreeMap<String, (String, Instant)>,
+    reached: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct JoinFailure {
+    pub(super) target: String,
+    pub(super) cause: String,
+    pub(super) was_reached: bool,
+}
+
+impl JoinFailure {
+    /// Whether the packets vanish, as they do in most firewalls.
+    pub(super) fn is_silent(&self) -> bool {
+        self.cause.contains("timed out")
+    }
+}
 
 impl JoinFailures {
     /// Records this attempt's failures, and returns those that are new or have a new cause.
-    pub(super) fn news(&mut self, not_joined: Vec<NotJoined>) -> Vec<NotJoined> {
-        let logged = std::mem::replace(&mut self.0, not_joined.into_iter().collect());
-        let is_news = |(target, cause): &(&String, &String)| logged.get(*target) != Some(*cause);
-        let news = self.0.iter().filter(is_news);
-        news.map(|(target, cause)| (target.clone(), cause.clone()))
-            .collect()
+    pub(super) fn news(&mut self, not_joined: Vec<NotJoined>, now: Instant) -> Vec<NotJoined> {
+        let (logged, mut news) = (std::mem::take(&mut self.failing), Vec::new());
+        for (target, cause) in not_joined {
+            let before = logged.get(&target);
+            if before.is_none_or(|(old, _)| *old != cause) {
+                news.push((target.clone(), cause.clone()));
+            }
+            let since = before.map_or(now, |(_, since)| *since);
+            self.failing.insert(target, (cause, since));
+        }
+        news
+    }
+
+    /// Records those of the `seeds` at which the last attempt has not failed.
+    pub(super) fn set_reached(&mut self, seeds: &[String]) {
+        let reached = seeds
+            .iter()
+            .filter(|seed| !self.failing.contains_key(*seed));
+        self.reached.extend(reached.cloned());
+    }
+
+    /// The failures that have outlasted a start of all nodes, and are no matter of secrets.
+    pub(super) fn lasting(&self, now: Instant) -> Vec<JoinFailure> {
+        let lasting = self.failing.iter().filter(|(_, (cause, since))| {
+            now.duration_since(*since) >= LEADERLESS_MAX && !cause.ends_with(OTHER_SECRET)
+        });
+        let failure = |(target, (cause, _)): (&String, &(String, Instant))| JoinFailure {
+            target: target.clone(),
+            cause: cause.clone(),
+            was_reached: self.reached.contains(target),
+        };
+        lasting.map(failure).collect()
     }
 
     /// The addresses at which a node has another secret.
     pub(super) fn with_other_secret(&self) -> impl Iterator<Item = &str> {
-        let found = self.0.iter();
-        let found = found.filter(|(_, cause)| cause.ends_with(OTHER_SECRET));
+        let found = self.failing.iter();
+        let found = found.filter(|(_, (cause, _))| cause.ends_with(OTHER_SECRET));
         found.map(|(target, _)| target.as_str())
     }
 }
@@ -90,15 +139,16 @@ mod tests {
                 .collect()
         };
         let mut failures = JoinFailures::default();
+        let mut news = |not_joined| failures.news(not_joined, Instant::now());
         let both = failed(&[("a:1", "refused"), ("b:1", "refused")]);
-        assert_eq!(failures.news(both.clone()), both);
-        assert_eq!(failures.news(both), []);
+        assert_eq!(news(both.clone()), both);
+        assert_eq!(news(both), []);
         let other = failed(&[("a:1", "refused"), ("b:1", "another secret")]);
-        assert_eq!(failures.news(other), failed(&[("b:1", "another secret")]));
+        assert_eq!(news(other), failed(&[("b:1", "another secret")]));
         // an address that was joined in between is logged again when it fails
-        assert_eq!(failures.news(failed(&[("b:1", "another secret")])), []);
+        assert_eq!(news(failed(&[("b:1", "another secret")])), []);
         let again = failed(&[("a:1", "refused"), ("b:1", "another secret")]);
-        assert_eq!(failures.news(again), failed(&[("a:1", "refused")]));
+        assert_eq!(news(again), failed(&[("a:1", "refused")]));
     }
 
     #[test]

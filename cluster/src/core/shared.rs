@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::admin::Admin;
 use super::broken_links::BrokenLinks;
+use super::callers::Callers;
 use super::event::{CoreEvent, OnEvent};
 use super::hello::Hello;
 use super::metrics::{LinkTotals, Statistics};
@@ -72,6 +73,7 @@ pub(super) struct Shared {
     pub(super) starts: Mutex<Starts>,
     pub(super) totals: LinkTotals,
     pub(super) broken_links: BrokenLinks,
+    pub(super) callers: Callers,
     pub(super) statistics: Statistics,
     pub(super) admin: Admin,
     pub(super) strangers: Strangers,

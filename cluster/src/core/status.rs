@@ -10,7 +10,10 @@ use corqtt_port::kernel::boottime_ns;
 use corqtt_port::locks::lock;
 
 use super::metrics::{CoreMetrics, PeerMetrics};
-use super::not_ready::{AWAITS_PEERS, FOUNDING, NO_CLUSTER, NO_MAJORITY, WRONG_SECRET};
+use super::not_ready::{
+    AWAITS_PEERS, FOUNDING, NO_CLUSTER, NO_LINKS, NO_MAJORITY, NO_PEER_ANSWERS, NO_SEED_ANSWERS,
+    WRONG_SECRET,
+};
 use super::settings::Bootstrap;
 use super::shared::Shared;
 use crate::entry::NodeId;
@@ -167,6 +170,13 @@ impl Shared {
         }
         Some(if !self.with_other_secret().is_empty() {
             WRONG_SECRET
+        } else if !self.broken_links.unlinked().is_empty() {
+            NO_LINKS
+        } else if self.hears_nobody() {
+            match self.is_new() {
+                true => NO_SEED_ANSWERS,
+                false => NO_PEER_ANSWERS,
+            }
         } else if !self.is_new() || self.sees_cluster() {
             NO_MAJORITY
         } else if self.settings.bootstrap != Bootstrap::No
