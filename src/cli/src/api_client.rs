@@ -6,7 +6,7 @@ use std::fmt;
 use std::io::{self, IsTerminal, Read};
 use std::ops::Range;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, Bytes};
@@ -14,6 +14,8 @@ use corqtt_auth::passwd::read_password;
 use corqtt_settings::side_file::read_text;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use reqwest::{Client, Method, Response, StatusCode, Url, redirect};
+use rustls::CertificateError;
+use rustls::pki_types::UnixTime;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -46,17 +48,57 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// No answer came from these URLs.
+/// No answer came from any URL.
 #[derive(Debug)]
 pub(super) struct Unreachable(String);
 
+impl Unreachable {
+    /// `failures` has each URL that was tried, and is not empty. A refused certificate comes first: a broker runs there.
+    fn error(mut failures: Vec<(&str, reqwest::Error)>) -> anyhow::Error {
+        let of_certificate = failures
+            .iter()
+            .enumerate()
+            .find_map(|(place, (url, error))| {
+                let why = describe_certificate(corqtt_tls::certificate_error(error)?);
+                Some((place, format!("the certificate of {url} {why}")))
+            });
+        let (place, text) = of_certificate.unwrap_or_else(|| {
+            let urls = Vec::from_iter(failures.iter().map(|(url, _)| *url)).join(", ");
+            (
+                0,
+                format!("no broker answers at {urls}; check --url, and for HTTPS --ca-cert"),
+            )
+        });
+        anyhow::Error::new(failures.swap_remove(place).1).context(Self(text))
+    }
+
+    /// Whether the text says all, without the causes behind it.
+    pub(super) fn is_of_certificate(error: &anyhow::Error) -> bool {
+        error.is::<Self>() && corqtt_tls::certificate_error(error.as_ref()).is_some()
+    }
+}
+
 impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "no broker answers at {}; check --url, and for HTTPS --ca-cert",
-            self.0
-        )
+        f.write_str(&self.0)
+    }
+}
+
+fn describe_certificate(why: &CertificateError) -> String {
+    const RENEW: &str = "put a new one on that node, which notices it within seconds (corqtt init DIR --renew issues one), or check this machine's clock";
+    let date = |time: &UnixTime| {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
+    };
+    match why {
+        CertificateError::ExpiredContext { not_after, .. } => format!("expired on {}; {RENEW}", date(not_after)),
+        CertificateError::Expired => format!("has expired; {RENEW}"),
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet; check the clocks of this machine and of the one that issued it".to_owned()
+        }
+        CertificateError::UnknownIssuer => {
+            "has an unknown issuer; name its CA with --ca-cert, and check that the node's file has the intermediate certificates".to_owned()
+        }
+        other => format!("is not trusted ({other}); check --url and --ca-cert"),
     }
 }
 
@@ -235,7 +277,7 @@ impl ApiClient {
         token: Option<&str>,
         body: Option<&Value>,
     ) -> anyhow::Result<Response> {
-        let (mut tried, mut first_error) = (Vec::new(), None);
+        let mut failures = Vec::new();
         loop {
             let mut request = self
                 .client
@@ -253,14 +295,16 @@ impl ApiClient {
                 Ok(response) => return Ok(response),
                 Err(error) => error.without_url(),
             };
-            tried.push(self.url());
-            self.move_on();
             let may_repeat = error.is_connect() || method == Method::GET;
-            let error = first_error.take().filter(|_| may_repeat).unwrap_or(error);
-            if !may_repeat || tried.len() == self.urls.len() {
-                return Err(error).context(Unreachable(tried.join(", ")));
+            if !may_repeat {
+                // the change may have been made, which matters more than the earlier failures
+                failures.clear();
             }
-            first_error = Some(error);
+            failures.push((self.url(), error));
+            self.move_on();
+            if !may_repeat || failures.len() == self.urls.len() {
+                return Err(Unreachable::error(failures));
+            }
         }
     }
 

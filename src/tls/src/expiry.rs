@@ -138,6 +138,12 @@ pub fn due_files() -> Vec<String> {
     due.map(|(file, _)| file.clone()).collect()
 }
 
+/// Whether any file has expired.
+pub fn has_expired() -> bool {
+    let now_secs = wall_ms() / 1000;
+    (lock(&LOADED).values()).any(|valid| valid.until_secs <= now_secs)
+}
+
 /// The validity of each file.
 pub fn times() -> BTreeMap<String, Validity> {
     lock(&LOADED).clone()

@@ -34,7 +34,7 @@ use rustls::{
 
 pub use self::listener::{ListenerCertificates, ListenerOptions};
 use self::server_trust::ServerTrust;
-pub use self::server_trust::distrust;
+pub use self::server_trust::{certificate_error, distrust};
 use corqtt_settings::{TlsSettings, TlsVersion};
 
 /// The time budget of a shard's turn. A shard serves no other client while it signs, so a slower key gets a warning.

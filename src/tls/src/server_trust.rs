@@ -116,12 +116,10 @@ impl ServerCertVerifier for ServerTrust {
     }
 }
 
-/// If a connection has failed at the server's certificate: why, and how to trust it. The text is the same for each attempt.
-pub fn distrust(error: &(dyn std::error::Error + 'static)) -> Option<String> {
-    use CertificateError::{
-        BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext,
-        NotValidYet, NotValidYetContext, UnknownIssuer,
-    };
+/// What is wrong with the server's certificate, if a connection has failed at that.
+pub fn certificate_error<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> Option<&'a CertificateError> {
     // `source` passes over the error that an I/O error wraps
     let mut causes = std::iter::successors(Some(error), |&error| {
         match error.downcast_ref::<io::Error>() {
@@ -132,10 +130,19 @@ pub fn distrust(error: &(dyn std::error::Error + 'static)) -> Option<String> {
             None => error.source(),
         }
     });
-    let Error::InvalidCertificate(why) = causes.find_map(|cause| cause.downcast_ref())? else {
-        return None;
+    match causes.find_map(|cause| cause.downcast_ref())? {
+        Error::InvalidCertificate(why) => Some(why),
+        _ => None,
+    }
+}
+
+/// If a connection has failed at the server's certificate: why, and how to trust it. The text is the same for each attempt.
+pub fn distrust(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    use CertificateError::{
+        BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext,
+        NotValidYet, NotValidYetContext, UnknownIssuer,
     };
-    let why = match why {
+    let why = match certificate_error(error)? {
         Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } => {
             return Some("its certificate has expired or is not valid yet; renew it, or check this machine's clock".to_owned());
         }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::args::Flags;
 use super::exit::{self, Exit};
 use super::output::{self, Column, items, plain, tell};
-use crate::api_client::{Answer, ApiClient, read_token};
+use crate::api_client::{Answer, ApiClient, Unreachable, read_token};
 use crate::logins::{Login, Target};
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);
@@ -241,7 +241,7 @@ impl Context {
     pub(super) fn until<T>(&self, mut look: impl FnMut() -> Result<Progress<T>>) -> Result<T> {
         let (began, mut shown) = (Instant::now(), None::<(String, Instant)>);
         let may_pass = |error: &anyhow::Error| {
-            let is_distrusted = corqtt_tls::distrust(error.as_ref()).is_some();
+            let is_distrusted = Unreachable::is_of_certificate(error);
             self.flags.wait
                 && (Exit::of(error) == Exit::Unreachable && !is_distrusted
                     || exit::status(error) == Some(503))

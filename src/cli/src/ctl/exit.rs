@@ -65,6 +65,7 @@ pub(super) fn describe(error: &anyhow::Error) -> String {
             format!("{refusal}; corqtt ctl login saves a login")
         }
         Some(refusal) if refusal.status == 409 => with_commands(&refusal.detail),
+        _ if Unreachable::is_of_certificate(error) => error.to_string(),
         _ => format!("{error:#}"),
     }
 }
