@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use corqtt_auth as auth;
-use corqtt_cli::start_check::StartCheck;
+use corqtt_cli::start_check::{LastRead, StartCheck};
 use corqtt_cli::{backup, check, ctl, health, import, init, outcome, recover, restore};
 use corqtt_embedded::wiring::{Broker, Edges, Form, Process, Watcher};
 use corqtt_embedded::{Builder, Hooks};
@@ -199,15 +199,11 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context
     let mut watcher = Watcher::new(&broker, started);
     let (program, args) = (context.program.clone(), context.args.clone());
     let mut check = StartCheck::new(program, args, context.settings, watcher.paths(), started);
-    let secrets = check.secrets();
+    let last_read = check.last_read();
     let requests = broker
         .files()
-        .map(|files| files.attach(Box::new(move || check.problems())));
-    let reload = |watcher: &mut Watcher<'_>| {
-        let outcomes = reload(&broker, watcher, context);
-        secrets.note_reload(&outcomes);
-        outcomes
-    };
+        .map(|files| files.attach(Box::new(move || check.run())));
+    let reload = |watcher: &mut Watcher<'_>| reload(&broker, watcher, &last_read, context);
     let tick = |watcher: &mut Watcher<'_>| {
         watcher.poll();
         if let Some(request) = requests.as_ref().and_then(|all| all.try_recv().ok()) {
@@ -248,7 +244,12 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context
 }
 
 /// Reads every reloadable file again. If a file is invalid, its previous contents stay in force.
-fn reload(broker: &Broker, watcher: &mut Watcher<'_>, context: &Context<'_>) -> Vec<Outcome> {
+fn reload(
+    broker: &Broker,
+    watcher: &mut Watcher<'_>,
+    last_read: &LastRead,
+    context: &Context<'_>,
+) -> Vec<Outcome> {
     // the status of a node that waits for its cluster must not become "serving"
     let is_serving = broker.is_serving();
     if is_serving {
@@ -260,8 +261,12 @@ fn reload(broker: &Broker, watcher: &mut Watcher<'_>, context: &Context<'_>) -> 
         context.program,
         context.args,
         context.settings,
-        |now| broker.apply_settings(now),
+        |now| {
+            last_read.set_settings(now);
+            broker.apply_settings(now)
+        },
     ));
+    last_read.note_reload(&outcomes);
     if let Some(files) = broker.files() {
         files.note(&outcomes, true);
     }

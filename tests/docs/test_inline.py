@@ -77,6 +77,7 @@ RUN_BY = {
     "helm rollback": "hosts/test_chart.py",
     "helm uninstall": "hosts/test_chart.py",
     "kubectl rollout restart": "hosts/test_chart.py",
+    "kubectl rollout status": "hosts/test_chart.py",
     "kubectl scale": "hosts/test_chart.py",
     "kill -9": "crash",
 }

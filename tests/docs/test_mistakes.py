@@ -26,10 +26,11 @@ def test_the_limit_of_open_files_is_left_at_1024(site):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     site.run_on(2, "prlimit --nofile=1024:1024 systemctl restart corqtt")
     site.run("corqtt ctl nodes --wait")
+    site.await_problem("c02: its limit of open files leaves room for only")
     with pytest.raises((OSError, AssertionError)):
         for number in range(1200):
             assert site.client(2, f"device-{number}", keep_alive=0).connack.reason == 0
-    site.await_problem("c02: .*open files")
+    site.await_problem("c02: it has .*open files")
 
 
 def test_the_certificate_has_expired(site):

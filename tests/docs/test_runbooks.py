@@ -82,6 +82,7 @@ def test_renewed_certificates_and_a_rotated_secret_outlast_a_restart_of_all_node
     while any(serial(*listener) == number for listener, number in old.items()):
         deadline.pause()
     assert secret != (site.root(2) / "etc/corqtt/cluster-secret").read_text() == (site.home / "site/c03/cluster-secret").read_text()
+    assert not any(re.search("gossip refused|decrypt", site.log(number)) for number in (1, 2, 3))
     follow(site, "Restart all nodes")
     assert all("cluster founded" not in site.log(number) for number in (1, 2, 3))
     site.expect_messages(1)

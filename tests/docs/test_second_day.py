@@ -158,9 +158,23 @@ def test_a_fleet_without_client_ids_that_is_locked_out_is_named(site):
 
 
 @pytest.mark.full
+def test_a_rotation_of_the_secret_stops_while_a_node_lags_and_can_be_run_again(site):
+    (rotation,) = OPERATIONS["Rotate the cluster secret"]
+    old = (site.home / "site/cluster-secret").read_text().strip()
+    assert "the cluster secrets of c03 differ" in site.run("exec 2>&1\n" + rotation.replace("in 1 2 3", "in 1 2"))
+    assert (site.root(1) / "etc/corqtt/cluster-secret").read_text().split()[0] == old
+    site.await_problem(r"c03: it differs from c01, c02 in cluster\.secret-file", seconds=DEADLINE + 25)
+    assert site.run("exec 2>&1\n" + rotation) == ""
+    assert old not in (site.root(3) / "etc/corqtt/cluster-secret").read_text()
+    await_health(site)
+    assert not any("gossip refused" in site.log(number) for number in (1, 2, 3))
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_node_that_has_missed_a_rotation_of_the_secret_is_named_and_can_be_removed(site, restarts):
-    site.follow(block.replace("in 1 2 3", "in 1 2") for block in OPERATIONS["Rotate the cluster secret"])
+    unchecked = [block.replace("|| break\n", "|| true\n") for block in OPERATIONS["Rotate the cluster secret"]]
+    site.follow(block.replace("in 1 2 3", "in 1 2") for block in unchecked)
     if restarts:
         site.run_on(3, "systemctl restart --no-block corqtt")
     site.await_problem("c03.*secret|secret.*c03")

@@ -234,6 +234,10 @@ impl Directory {
         let result = tokio::time::timeout(timeout, lookup).await;
         let result =
             result.unwrap_or_else(|_| Err(Failure::new(format!("no answer within {timeout:?}"))));
+        if let Err(error) = &result {
+            let text = format!("{} ({error})", self.file.source.place());
+            self.metrics.set_last_failure(self.index, text);
+        }
         self.metrics
             .count_lookup(self.index, began.elapsed(), result.is_err());
         let (source, mut health) = (&self.file.source, self.health.borrow_mut());

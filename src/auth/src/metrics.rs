@@ -37,6 +37,8 @@ pub struct Metrics {
     source_failures: AtomicU64,
     /// By source: the latest lookup failed.
     pub(super) source_is_down: [AtomicBool; SOURCES_MAX],
+    /// By source: its place, and the cause of its latest failure.
+    last_failures: Mutex<[String; SOURCES_MAX]>,
     source_latency: Mutex<Histogram>,
     /// By source.
     stale_keys: Mutex<[Option<StaleKeys>; SOURCES_MAX]>,
@@ -75,6 +77,18 @@ impl Metrics {
                 usize::from(!self.is_source_down())),
             ("corqtt_auth_stale_key_sets", "token sources whose latest fetch of their keys failed", self.stale_keys().len()),
         ]
+    }
+
+    pub(super) fn set_last_failure(&self, source: usize, text: String) {
+        lock(&self.last_failures)[source] = text;
+    }
+
+    /// The place and the cause, for each source whose latest lookup failed.
+    pub fn failing_sources(&self) -> Vec<String> {
+        let texts = lock(&self.last_failures);
+        let all = texts.iter().zip(&self.source_is_down);
+        let down = all.filter(|(_, is_down)| is_down.load(Relaxed));
+        down.map(|(text, _)| text.clone()).collect()
     }
 
     /// Whether the latest lookup in some source failed.

@@ -15,3 +15,4 @@ mod progress;
 pub mod recover;
 pub mod restore;
 pub mod start_check;
+mod unread;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::anyhow;
+use corqtt_admin::http::FileCheck;
 use corqtt_node::cluster::secrets;
 use corqtt_port::locks::lock;
 use corqtt_settings::ListenerSocket::{Quic, Tcp, Tls, Unix, Ws, Wss};
@@ -17,6 +18,7 @@ use corqtt_settings::reload::watch::FileSet;
 use corqtt_settings::{Address, ExtendedSettings, Host, Program, StorageWay};
 
 use super::check::read_files;
+use super::unread::{Contents, last_change};
 
 /// A check that has failed is repeated after this time, since its cause may be no file, such as a host name.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
@@ -30,19 +32,50 @@ pub struct StartCheck {
     data: Vec<(&'static str, PathBuf)>,
     /// The sockets that the broker has bound.
     sockets: Vec<Socket>,
-    secrets: Arc<SecretsInForce>,
+    last_read: Arc<LastRead>,
+    /// What the files said when they were last valid, and since when; `None` until they change.
+    written: Option<(Written, SystemTime)>,
     files: FileSet,
     problems: Vec<String>,
     checked_at: Instant,
 }
 
-/// The cluster secrets as of the start or the last reload.
-pub struct SecretsInForce {
-    file: Option<PathBuf>,
-    secrets: Mutex<Vec<String>>,
+#[derive(PartialEq)]
+struct Written {
+    settings: Contents,
+    secrets: Option<Vec<String>>,
+    kafka: Option<Vec<u8>>,
 }
 
-impl SecretsInForce {
+/// The settings and the cluster secrets as of the start or the last reload.
+pub struct LastRead {
+    file: Option<PathBuf>,
+    secrets: Mutex<Vec<String>>,
+    settings: Mutex<Contents>,
+    /// The Kafka bridge's file, which only a start reads.
+    kafka: Option<Vec<u8>>,
+}
+
+impl LastRead {
+    pub fn set_settings(&self, settings: &ExtendedSettings) {
+        *lock(&self.settings) = Contents::of(settings);
+    }
+
+    /// The keys that a reload would find changed.
+    fn unread_keys(&self, written: &Written) -> Vec<String> {
+        let mut keys = lock(&self.settings).differing_keys(&written.settings);
+        let in_force = lock(&self.secrets);
+        if !in_force.is_empty()
+            && written
+                .secrets
+                .as_ref()
+                .is_some_and(|new| *new != *in_force)
+        {
+            keys.push("the cluster secret".to_owned());
+        }
+        keys
+    }
+
     pub fn note_reload(&self, outcomes: &[Outcome]) {
         let is_refused = |one: &Outcome| one.item().1 == "cluster" && one.is_refused();
         let file = self.file.as_deref().filter(|file| file.is_file());
@@ -75,18 +108,21 @@ impl StartCheck {
         paths: Vec<PathBuf>,
         started: SystemTime,
     ) -> Self {
-        let secrets = SecretsInForce {
+        let last_read = LastRead {
             file: secret_file(settings).map(Path::to_owned),
             secrets: Mutex::default(),
+            settings: Mutex::new(Contents::of(settings)),
+            kafka: kafka_file(settings),
         };
-        secrets.note_reload(&[]);
+        last_read.note_reload(&[]);
         let mut check = Self {
             program,
             args,
             first_paths: [paths, settings.paths.clone()].concat(),
             data: data_directories(settings),
             sockets: sockets(settings),
-            secrets: Arc::new(secrets),
+            last_read: Arc::new(last_read),
+            written: None,
             files: FileSet::default(),
             problems: Vec::new(),
             checked_at: Instant::now(),
@@ -95,19 +131,29 @@ impl StartCheck {
         check
     }
 
-    pub fn secrets(&self) -> Arc<SecretsInForce> {
-        self.secrets.clone()
+    pub fn last_read(&self) -> Arc<LastRead> {
+        self.last_read.clone()
     }
 
-    /// Why the broker would not start with its files as they are now.
-    pub fn problems(&mut self) -> Vec<String> {
+    /// What the broker would do with its files as they are now.
+    pub fn run(&mut self) -> FileCheck {
         let is_due = !self.problems.is_empty() && self.checked_at.elapsed() >= REPEAT_AFTER;
         // a pipe cannot be read twice
         if (self.files.take_change() || is_due) && self.files.pipe().is_none() {
             self.problems = corqtt_tls::expiry::on_trial(|| self.check());
             self.checked_at = Instant::now();
         }
-        self.problems.clone()
+        let mut found = FileCheck {
+            start_problems: self.problems.clone(),
+            ..FileCheck::default()
+        };
+        if let Some((written, since)) = self.written.as_ref().filter(|_| self.problems.is_empty()) {
+            let kafka = self.last_read.kafka.as_ref().zip(written.kafka.as_ref());
+            found.has_new_kafka_file = kafka.is_some_and(|(old, new)| old != new);
+            found.unread_keys = self.last_read.unread_keys(written);
+            found.unread_for = since.elapsed().unwrap_or_default();
+        }
+        found
     }
 
     fn check(&mut self) -> Vec<String> {
@@ -119,9 +165,11 @@ impl StartCheck {
         };
         self.follow(&settings.paths, began);
         if self.files.pipe().is_some() {
+            self.written = None;
             return Vec::new();
         }
-        let of_secrets = secret_file(&settings).and_then(|file| self.secrets.check(file).err());
+        self.set_written(&settings);
+        let of_secrets = secret_file(&settings).and_then(|file| self.last_read.check(file).err());
         let mut errors = Vec::from_iter(of_secrets);
         let now = data_directories(&settings);
         for (key, path) in self.data.iter().filter(|entry| !now.contains(entry)) {
@@ -149,6 +197,18 @@ impl StartCheck {
             }
         }
         read_files(&settings, errors).err().unwrap_or_default()
+    }
+
+    fn set_written(&mut self, settings: &ExtendedSettings) {
+        let written = Written {
+            settings: Contents::of(settings),
+            secrets: secret_file(settings).and_then(|file| secrets::read(file).ok()),
+            kafka: kafka_file(settings),
+        };
+        if self.written.as_ref().is_none_or(|(old, _)| *old != written) {
+            let paths = settings.paths.iter().map(PathBuf::as_path);
+            self.written = Some((written, last_change(paths)));
+        }
     }
 
     fn follow(&mut self, named: &[PathBuf], read_from: SystemTime) {
@@ -237,6 +297,12 @@ fn data_directories(settings: &ExtendedSettings) -> Vec<(&'static str, PathBuf)>
     let of_raft = settings.cluster.as_ref();
     let of_raft = of_raft.map(|_| ("cluster.raft-dir", settings.raft_dir.clone()));
     of_store.into_iter().chain(of_raft).collect()
+}
+
+fn kafka_file(settings: &ExtendedSettings) -> Option<Vec<u8>> {
+    let file = &settings.bridge.as_ref()?.file;
+    // a pipe cannot be read twice
+    file.is_file().then(|| std::fs::read(file).ok())?
 }
 
 fn secret_file(settings: &ExtendedSettings) -> Option<&Path> {

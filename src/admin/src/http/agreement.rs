@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 const DIGEST_BYTES: usize = 12;
+/// The key under which the cluster secrets in force are compared.
+const SECRETS: &str = "cluster.secret-file";
 
 /// One node's side of the comparison.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +80,12 @@ impl Agreement {
         lock(&self.0).own.take_reloaded(newer, applied);
     }
 
+    /// `secrets` are the cluster secrets in force. Their order counts, since a node uses the first.
+    pub fn set_secrets(&self, secrets: &[String]) {
+        let mut state = lock(&self.0);
+        state.own.insert(SECRETS.to_owned(), &secrets.join("\n"));
+    }
+
     /// `settings` are those in force.
     pub(super) fn profile(&self, auth: Option<&corqtt_auth::Admin>, settings: &Value) -> Profile {
         let mut own = lock(&self.0).own.clone();
@@ -140,6 +148,14 @@ impl std::fmt::Debug for Agreement {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Agreement").finish_non_exhaustive()
     }
+}
+
+/// If the cluster secrets of `node` are outnumbered or tied: the nodes that agree on others.
+pub(super) fn other_secrets(node: &str, all: &BTreeMap<String, Profile>) -> Option<Vec<String>> {
+    let mut peers = all.clone();
+    let own = peers.remove(node)?;
+    let mut differences = compare(&own, &peers).into_iter();
+    Some(differences.find(|found| found.key == SECRETS)?.others)
 }
 
 fn compare(own: &Profile, peers: &BTreeMap<String, Profile>) -> Vec<Difference> {

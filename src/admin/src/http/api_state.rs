@@ -16,6 +16,7 @@ use utoipa::ToSchema;
 
 use super::agreement::Agreement;
 use super::files::Files;
+use super::peer_facts::PeerFacts;
 use super::rebalancer::Rebalancer;
 use super::scan_cache::ScanCache;
 use super::totals::Totals;
@@ -46,6 +47,7 @@ pub struct ApiState {
     pub(super) totals: Totals,
     pub(crate) files: Arc<Files>,
     pub(crate) agreement: Arc<Agreement>,
+    pub(super) peer_facts: PeerFacts,
 }
 
 impl ApiState {
@@ -75,6 +77,7 @@ impl ApiState {
             totals: Totals::default(),
             files: Arc::default(),
             agreement: Arc::new(agreement),
+            peer_facts: PeerFacts::default(),
         }
     }
 

@@ -20,10 +20,21 @@ use super::error::Failure;
 const CHECK_MAX: Duration = Duration::from_millis(700);
 const RELOADS_WAITING_MAX: usize = 8;
 
-/// Returns the reasons why the broker would not start with its files as they are now. It may block.
-pub type StartCheck = Box<dyn FnMut() -> Vec<String> + Send>;
+/// Looks at the broker's files as they are now. It may block.
+pub type StartCheck = Box<dyn FnMut() -> FileCheck + Send>;
 /// Asks the main thread to do what it does at SIGHUP, and gets the outcomes.
 pub type ReloadRequest = oneshot::Sender<Vec<Outcome>>;
+
+#[derive(Debug, Default)]
+pub struct FileCheck {
+    /// Why the broker would not start.
+    pub start_problems: Vec<String>,
+    /// The keys that have changed since the broker last read its files, and for how long they have been so.
+    pub unread_keys: Vec<String>,
+    pub unread_for: Duration,
+    /// The Kafka bridge's file has changed since the start.
+    pub has_new_kafka_file: bool,
+}
 
 /// What a reload has done with one item.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -32,7 +43,7 @@ pub(crate) struct Reloaded {
     pub(super) what: String,
     /// Whose they are, such as a listener's id.
     pub(super) of: String,
-    /// `applied`, `refused` or `needs-restart`.
+    /// `applied`, `refused` or `needs-restart`; or `differs` for cluster secrets that are not those of the other nodes.
     result: String,
     /// Empty if the item is applied.
     pub(super) why: String,
@@ -51,6 +62,15 @@ impl Reloaded {
             of: owner.to_owned(),
             result: result.to_owned(),
             why: why.to_owned(),
+        }
+    }
+
+    pub(super) fn of_other_secrets(others: &[String]) -> Self {
+        Self {
+            what: "secrets".to_owned(),
+            of: "cluster".to_owned(),
+            result: "differs".to_owned(),
+            why: format!("they are not those of {}", others.join(", ")),
         }
     }
 
@@ -98,10 +118,10 @@ impl Files {
         lock(&self.not_applied).values().cloned().collect()
     }
 
-    /// Why the broker would not start. `None`: the check is not done yet.
-    pub(super) async fn start_problems(&self) -> Option<Vec<String>> {
+    /// `None`: the check is not done yet.
+    pub(super) async fn check(&self) -> Option<FileCheck> {
         let Some(process) = self.process.get() else {
-            return Some(Vec::new());
+            return Some(FileCheck::default());
         };
         let checked = async {
             let mut check = process.check.clone().lock_owned().await;

@@ -67,6 +67,10 @@ async fn ready(State(sources): Shared, RawQuery(query): RawQuery) -> Answer<Valu
     if let Some(store) = &sources.store {
         body["store"] = store.state().into();
     }
+    // nodes share their certificates' dates, so a 503 would take all of them from the clients that do not need this one
+    if corqtt_tls::expiry::has_expired() {
+        body["certificates"] = "expired".into();
+    }
     // any value counts, so that a mistyped one does not skip a check
     let has = |name| {
         let mut pairs = query.iter().flat_map(|query| query.split('&'));

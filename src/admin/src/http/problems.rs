@@ -3,7 +3,10 @@
 
 mod clients;
 mod groups;
+mod near_misses;
+mod peers;
 mod report;
+mod selectors;
 mod setup;
 
 use std::sync::Arc;
@@ -41,8 +44,11 @@ pub(crate) async fn collect(
     backlogs: impl Future<Output = Backlogs>,
     names_clients: bool,
 ) -> Vec<NodeProblem> {
-    let (setup, clients, backlogs) =
-        tokio::join!(Setup::of(sources), Clients::of(sources, recent), backlogs);
+    let (setup, clients, backlogs) = tokio::join!(
+        Setup::of(sources, names_clients),
+        Clients::of(sources, recent),
+        backlogs
+    );
     let mut problems = of_services(sources).await;
     let queues = sources.store.as_deref().map(|store| StoredQueues {
         store,
@@ -282,7 +288,10 @@ impl Part for corqtt_auth::Metrics {
     fn report(&self, to: &mut Report<'_>) {
         to.error(
             self.is_source_down(),
-            "its auth source fails, so of its users only cached ones can log in; the log names the source and the cause",
+            &format!(
+                "its auth source fails, so of its users only cached ones can log in; check {}",
+                self.failing_sources().join(", and ")
+            ),
         );
         for stale in self.stale_keys() {
             to.about(format!("the key set of {}", stale.url), "auth");
@@ -301,7 +310,7 @@ impl Part for corqtt_auth::Metrics {
 
 impl Part for kafka::Metrics {
     fn report(&self, to: &mut Report<'_>) {
-        to.error(!self.is_up(), "its bridge cannot reach Kafka");
+        to.error(!self.is_up(), &self.failure());
         to.about("the Kafka bridge", "system");
         report_buffer(self.buffer(), to);
         let rejected = self

@@ -57,10 +57,14 @@ const SCRUBS: &[Column] = &[
 
 /// The metrics and problems of each node, as the Overview has them.
 pub(super) fn nodes(ctl: &Context) -> Result<Vec<Value>> {
-    let histories = match ctl.is_cluster()? {
+    let mut histories = match ctl.is_cluster()? {
         true => ctl.get("/api/v1/cluster/stat/history?seconds=10")?,
-        false => json!([ctl.get("/api/v1/mqtt/stat/history?seconds=10")?]),
+        false => Value::Null,
     };
+    // a node that has never joined its cluster knows no members, not even itself
+    if items(&histories).is_empty() {
+        histories = json!([ctl.get("/api/v1/mqtt/stat/history?seconds=10")?]);
+    }
     Ok(items(&histories).iter().map(summary).collect())
 }
 
@@ -179,11 +183,14 @@ pub(super) fn reload(ctl: &Context) -> Result<()> {
             "restart {nodes}, one at a time, to apply the rest"
         ));
     }
-    match (nodes_with("refused"), nodes_with("unknown")) {
-        (Some(nodes), _) => Err(Exit::Failed.because(format!(
+    match (nodes_with("refused"), nodes_with("unknown"), nodes_with("differs")) {
+        (Some(nodes), ..) => Err(Exit::Failed.because(format!(
             "the refused items stay as they were at {nodes}; mend their files, and repeat this"
         ))),
-        (_, Some(nodes)) => Err(Exit::Incomplete.because(format!("no report from {nodes}"))),
+        (_, Some(nodes), _) => Err(Exit::Incomplete.because(format!("no report from {nodes}"))),
+        (.., Some(nodes)) => Err(Exit::Failed.because(format!(
+            "the cluster secrets of {nodes} differ from those of the other nodes; give all nodes the same cluster.secret-file, and repeat this"
+        ))),
         _ => {
             // a sink reads its token only when it connects, and a new address is bound only at a start
             let problems = listed(&nodes(ctl)?, "problems");

@@ -75,6 +75,9 @@ impl Broker {
     pub fn reload(&self) -> Vec<Outcome> {
         let certificates = self.certificates.iter().map(ListenerCertificates::reload);
         let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
+        if let Some((admin, cluster)) = self.admin.as_ref().zip(self.cluster.as_ref()) {
+            admin.agreement().set_secrets(&cluster.secrets());
+        }
         let of_auth = self.authority.iter().flat_map(Authority::reload);
         let of_dashboard = self.login().into_iter().flat_map(Login::reload);
         certificates

@@ -224,6 +224,10 @@ impl Node<'_> {
         let peer_requests = proposer
             .as_ref()
             .map(|proposer| quota_rounds::start(proposer, node_state.clone(), self.probes.clone()));
+        let agreement = Agreement::new(compared(settings));
+        if let Some(cluster) = cluster {
+            agreement.set_secrets(&cluster.secrets());
+        }
         AdminThread::start(admin::Parts {
             probes: self.probes.clone(),
             metric_probes: self.edges.delayed(self.probes.clone()),
@@ -235,7 +239,7 @@ impl Node<'_> {
             api: ApiState::new(
                 settings.comqtt_api,
                 settings.limits.drain_timeout,
-                Agreement::new(compared(settings)),
+                agreement,
                 listeners,
                 events.status(),
                 Some(node_state),

@@ -259,6 +259,11 @@ impl Cluster {
         Some(self.change_credentials("secrets and certificates", |_| credentials(&self.files)))
     }
 
+    /// The cluster secrets in force.
+    pub fn secrets(&self) -> Vec<String> {
+        lock(&self.credentials).secrets.clone()
+    }
+
     /// The files of `cluster.tls`.
     pub fn certificate_files(&self) -> Vec<PathBuf> {
         let tls = self.files.tls.iter();

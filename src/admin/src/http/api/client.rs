@@ -17,13 +17,14 @@ use super::local::clients::{ClientId, DISCONNECT, Disconnect, END_SESSION};
 use super::local::evidence::{EVIDENCE, Evidence};
 use super::local::queue::{PURGE, Purge, QUEUE, QueuePage, Reading};
 use super::local::tenants::TENANTS_OF;
-use super::local::topics::{FITS, Fit};
+use super::local::topics::FITS;
 use super::peers::members;
 use crate::http::error::Answer;
 use crate::http::extract::Params;
 use crate::http::scope::Scope;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
+use crate::http::topic_fit::Fit;
 
 /// The most filters of a client that are checked for typing errors.
 const FILTERS_MAX: usize = 16;

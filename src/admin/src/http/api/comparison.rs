@@ -1,16 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Fetches the other nodes' settings for the comparison.
+//! Fetches the other nodes' settings, clocks and releases for the comparison.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_cluster::{NodeRow, Proposer};
+use corqtt_port::kernel::wall_ms;
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::local::membership::own_name;
+use super::peers::members;
 use super::request::NodeRequest;
 use crate::http::agreement::Profile;
+use crate::http::peer_facts::PeerFact;
 use crate::http::sources::Sources;
+use crate::shard_queries::ANSWER_MAX;
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// While there is a difference, so that its end shows soon.
@@ -27,6 +34,37 @@ pub(crate) struct Digest {
     pub(crate) unless: String,
 }
 
+pub(crate) const CLOCK: NodeRequest<(), Clock> = NodeRequest::quick("Clock", |_, ()| {
+    Box::pin(async {
+        Ok(Clock {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            wall_ms: wall_ms(),
+        })
+    })
+});
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Clock {
+    release: String,
+    wall_ms: u64,
+}
+
+/// What the statistics of every release have.
+#[derive(Deserialize)]
+struct Statistics {
+    version: String,
+    /// Unix seconds.
+    time: u64,
+}
+
+/// The settings of the nodes that answer, this one included.
+pub(super) async fn profiles(sources: &Arc<Sources>) -> BTreeMap<String, Profile> {
+    let unless = String::new();
+    let answers = PROFILE.gather(sources, &Digest { unless }).await.answers;
+    let profiles = answers.into_iter();
+    (profiles.filter_map(|(node, profile)| Some((node, profile?)))).collect()
+}
+
 /// Runs until the runtime ends. A node of an earlier release does not know the request, and takes no part.
 pub(crate) async fn keep_comparing(sources: Arc<Sources>) {
     loop {
@@ -37,7 +75,46 @@ pub(crate) async fn keep_comparing(sources: Arc<Sources>) {
         let peers = peers.map(|(node, profile)| (node, profile.unwrap_or_else(|| own.clone())));
         let agreement = &sources.api.agreement;
         agreement.set_peers(&own, peers.collect());
+        if let Some(cluster) = &sources.cluster {
+            let peers = members(cluster)
+                .into_iter()
+                .filter(|row| row.node != cluster.me());
+            let facts = join_all(peers.map(|peer| ask_clock(&sources, cluster, peer))).await;
+            sources
+                .api
+                .peer_facts
+                .replace(facts.into_iter().flatten().collect());
+        }
         let agrees = agreement.differences(&sources.profile()).is_empty();
         sleep(if agrees { PERIOD } else { SHORT_PERIOD }).await;
     }
+}
+
+async fn ask_clock(
+    sources: &Arc<Sources>,
+    cluster: &Proposer,
+    peer: NodeRow,
+) -> Option<(String, PeerFact)> {
+    let asked_ms = wall_ms();
+    let (clock, compares_clocks) = match CLOCK.ask(sources, &peer, &()).await {
+        Ok(clock) => (clock, true),
+        Err(missing) if missing.is_unreachable => return None,
+        Err(_) => {
+            let answer = cluster.statistics_of(peer.node, ANSWER_MAX).await.ok()?;
+            let Statistics { version, time } = serde_json::from_slice(&answer).ok()?;
+            let clock = Clock {
+                release: version,
+                wall_ms: time.saturating_mul(1000).saturating_add(500),
+            };
+            (clock, false)
+        }
+    };
+    // the peer has read its clock between the request and the answer, so a slow answer is no offset
+    let nearest_ms = clock.wall_ms.max(asked_ms).min(wall_ms());
+    let fact = PeerFact {
+        release: clock.release,
+        ahead_ms: clock.wall_ms.wrapping_sub(nearest_ms).cast_signed(),
+        compares_clocks,
+    };
+    Some((peer.name.into(), fact))
 }

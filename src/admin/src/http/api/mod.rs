@@ -166,6 +166,7 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &adoption::COPY_AGE,
     &backlogs::STORE_BACKLOG,
     &bridges::BRIDGES,
+    &comparison::CLOCK,
     &comparison::PROFILE,
     &history::HISTORY,
     &local::backup::BACKUP,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::{IntoResponse, Response};
-use corqtt_cluster::{ADMIN_REQUEST_MAX, AdminRequest, NodeRow, Proposer};
+use corqtt_cluster::{ADMIN_REQUEST_MAX, AdminRequest, AskError, NodeRow, Proposer};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
@@ -196,14 +196,21 @@ impl<Q: Serialize, A> NodeRequest<Q, A> {
         let response = proposer.ask_admin(peer.node, &request, limit).await;
         let response = response.map_err(|error| Missing {
             is_unreachable: true,
-            ..match proposer.is_starting(peer.node) {
-                true => Missing::silent("it is starting"),
-                false => Missing::silent(error),
-            }
+            ..Missing::silent(cause_of_silence(proposer, peer, &error))
         })?;
         let too_old = || Missing::silent("it runs a release without this API; upgrade it");
         let unreadable = |error| Missing::silent(format!("its answer cannot be read: {error}"));
         serde_json::from_slice(&response.ok_or_else(too_old)?).map_err(unreadable)?
+    }
+}
+
+/// A node behind a firewall may say for minutes that it is starting, so a fault of the network comes first.
+fn cause_of_silence(proposer: &Proposer, peer: &NodeRow, error: &AskError) -> String {
+    let mut faults = proposer.network_faults().into_iter();
+    match faults.find(|fault| fault.unlinked == Some(peer.node)) {
+        Some(fault) => format!("{error}, and {} {}", fault.subject, fault.symptom),
+        None if proposer.is_starting(peer.node) => "it is starting".to_owned(),
+        None => error.to_string(),
     }
 }
 

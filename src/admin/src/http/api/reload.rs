@@ -7,8 +7,10 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::comparison;
 use super::peers::NodeAnswer;
 use super::request::NodeRequest;
+use crate::http::agreement::other_secrets;
 use crate::http::files::Reloaded;
 use crate::http::sources::Shared;
 
@@ -28,6 +30,13 @@ pub(super) struct NodeReload {
 pub(super) async fn reload(State(sources): Shared) -> Json<Vec<NodeReload>> {
     let answers = join_all(RELOAD.ask_each(&sources, &())).await;
     let lists = answers.into_iter().map(NodeAnswer::into_list);
-    let all = lists.map(|(node, items, err)| NodeReload { node, items, err });
+    // each round of a rotation ends here, so the nodes are asked anew
+    let profiles = comparison::profiles(&sources).await;
+    let all = lists.map(|(node, mut items, err)| {
+        items.extend(
+            other_secrets(&node, &profiles).map(|others| Reloaded::of_other_secrets(&others)),
+        );
+        NodeReload { node, items, err }
+    });
     Json(all.collect())
 }

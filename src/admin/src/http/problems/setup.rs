@@ -1,14 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The problems of a node's files and settings.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corqtt_auth::OldFile;
 
+use super::peers::Peers;
 use super::report::{LOSS_SHOWN, Part, Report};
+use super::selectors::Selectors;
 use crate::http::agreement::{Difference, Kind};
-use crate::http::files::Reloaded;
+use crate::http::files::{FileCheck, Reloaded};
 use crate::http::sources::Sources;
 
 /// A rollout changes or restarts another node more often than this.
@@ -17,22 +20,32 @@ const ROLLOUT_STEP_MAX: Duration = Duration::from_secs(20);
 const DIFFERENCE_SHOWN_AFTER: Duration = Duration::from_secs(2);
 const OLD_FILE_SHOWN: Duration = Duration::from_secs(24 * 3600);
 const KEYS_SHOWN_MAX: usize = 6;
+/// The usual default of 1,024 open files leaves room for fewer connections.
+const CONNECTIONS_FEW: u64 = 1024;
 
 pub(super) struct Setup {
     /// `None` while the files are being checked.
-    start_problems: Option<Vec<String>>,
+    files: Option<FileCheck>,
     not_applied: Vec<Reloaded>,
     old_files: Vec<OldFile>,
     admits_nobody: bool,
     differences: Vec<(Difference, Duration)>,
+    /// `mqtt.limits.connections`, and the limit in force.
+    connections: (Option<u64>, u64),
+    selectors: Selectors,
+    peers: Peers,
 }
 
 impl Setup {
-    pub(super) async fn of(sources: &Sources) -> Self {
+    /// Only with `names_topics` do the problems have topics of clients.
+    pub(super) async fn of(sources: &Sources, names_topics: bool) -> Self {
         let (files, agreement) = (&sources.api.files, &sources.api.agreement);
         let of_mqtt = sources.auth_admin.as_ref().and_then(|auth| auth.old_file());
+        let connections = sources.settings.borrow()["mqtt"]["limits"]["connections"].as_u64();
+        let (checked, selectors) =
+            tokio::join!(files.check(), Selectors::of(sources, names_topics));
         Self {
-            start_problems: files.start_problems().await,
+            files: checked,
             not_applied: files.not_applied(),
             old_files: of_mqtt
                 .into_iter()
@@ -43,6 +56,9 @@ impl Setup {
                 .as_ref()
                 .is_some_and(|auth| auth.admits_nobody()),
             differences: agreement.differences(&sources.profile()),
+            connections: (connections, sources.maxima.connections),
+            selectors,
+            peers: Peers::of(sources),
         }
     }
 
@@ -51,12 +67,23 @@ impl Setup {
         for item in self.not_applied.iter().filter(|item| !item.is_refused()) {
             to.note(true, &item.why);
         }
+        if let Some(files) = &self.files {
+            to.note(
+                files.has_new_kafka_file,
+                "the file of the Kafka bridge has changed; restart the broker to apply that",
+            );
+            if !files.unread_keys.is_empty() {
+                let keys = abridged(&files.unread_keys);
+                to.warning_or_note(
+                    files.unread_for >= ROLLOUT_STEP_MAX,
+                    &format!("its files have changed in {keys}, and it has not read them; run corqtt ctl reload"),
+                );
+            }
+        }
         to.block_restart();
-        to.note(
-            self.start_problems.is_none(),
-            "its changed files are being checked",
-        );
-        let start_problems = self.start_problems.as_deref().unwrap_or_default();
+        to.note(self.files.is_none(), "its changed files are being checked");
+        let start_problems = self.files.as_ref().map(|files| &*files.start_problems);
+        let start_problems = start_problems.unwrap_or_default();
         for why in start_problems {
             to.error(
                 true,
@@ -88,10 +115,7 @@ impl Setup {
             }
         }
         for ((has_lasted, kind, others), keys) in groups {
-            let mut shown = keys[..keys.len().min(KEYS_SHOWN_MAX)].join(", ");
-            if keys.len() > KEYS_SHOWN_MAX {
-                shown += &format!(" and {} more keys", keys.len() - KEYS_SHOWN_MAX);
-            }
+            let shown = abridged(&keys);
             let others = others.join(", ");
             let difference = match kind {
                 Kind::Lacks => format!("it lacks {shown}, unlike {others}"),
@@ -110,12 +134,32 @@ impl Setup {
             to.warning_or_note(has_lasted, &format!("{difference}; {step}"));
         }
     }
+
+    fn report_open_files(&self, to: &mut Report<'_>) {
+        let (wanted, possible) = self.connections;
+        to.about("", "system");
+        to.warning(
+            (1..wanted.unwrap_or(CONNECTIONS_FEW)).contains(&possible),
+            &format!("its limit of open files leaves room for only {possible} connections; raise it with LimitNOFILE or ulimit -n, or set mqtt.limits.connections to {possible} or less"),
+        );
+    }
+}
+
+fn abridged(keys: &[impl Borrow<str>]) -> String {
+    let mut shown = keys[..keys.len().min(KEYS_SHOWN_MAX)].join(", ");
+    if keys.len() > KEYS_SHOWN_MAX {
+        shown += &format!(" and {} more keys", keys.len() - KEYS_SHOWN_MAX);
+    }
+    shown
 }
 
 impl Part for Setup {
     fn report(&self, to: &mut Report<'_>) {
         self.report_files(to);
         self.report_differences(to);
+        self.report_open_files(to);
+        self.selectors.report(to);
+        self.peers.report(to);
         to.about("the users file", "auth");
         to.error(self.admits_nobody, "has no users, so no client can log in; add one with corqtt ctl users add, or put back a copy of the file with restore-users: true");
         for OldFile { path, rewritten_at } in &self.old_files {

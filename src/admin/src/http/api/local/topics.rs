@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corqtt_codec::{TopicFilter, TopicName, namespace};
+use corqtt_codec::{TopicName, namespace};
 use corqtt_shards::{Probe, TopicRate};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -16,6 +16,7 @@ use crate::http::api::request::NodeRequest;
 use crate::http::api::values::check_filter;
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
+use crate::http::topic_fit::{Fit, fit};
 
 const BUSIEST_MAX: usize = 100;
 /// A topic below this rate counts as quiet.
@@ -91,15 +92,6 @@ async fn busiest(sources: &Sources) -> Result<Vec<BusyTopic>, Failure> {
     })))
 }
 
-/// How close a filter comes to the topics that were published.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Fit {
-    Unknown,
-    /// The filter would match this topic, but for a likely typing error.
-    NearMiss(String),
-    Matches,
-}
-
 async fn fits(sources: &Sources, filters: &[String]) -> Result<Vec<Fit>, Failure> {
     let rates = sampled(sources, false).await?;
     let mut fits = Vec::new();
@@ -109,40 +101,6 @@ async fn fits(sources: &Sources, filters: &[String]) -> Result<Vec<Fit>, Failure
         tokio::task::yield_now().await;
     }
     Ok(fits)
-}
-
-fn fit(filter: &str, topic: &str) -> Option<Fit> {
-    let filter = TopicFilter::parse(filter).ok()?;
-    if filter.matches(TopicName::parse(topic).ok()?) {
-        return Some(Fit::Matches);
-    }
-    let [mut wanted, mut levels] = [filter.filter(), topic].map(|name| {
-        name.split('/')
-            .map(str::trim)
-            .filter(|level| !level.is_empty())
-    });
-    let mut has_typo = false;
-    loop {
-        match (wanted.next(), levels.next()) {
-            (Some("#"), _) | (None, None) => return Some(Fit::NearMiss(topic.to_owned())),
-            (Some("+" | "*"), Some(_)) => {}
-            (Some(a), Some(b)) if a.eq_ignore_ascii_case(b) => {}
-            (Some(a), Some(b)) if !has_typo && is_typo(a, b) => has_typo = true,
-            _ => return None,
-        }
-    }
-}
-
-/// Levels that differ in a digit or only in their last letter, such as `pump-7` and `pump-8`, name different things. So
-/// do short ones, such as `get` and `set`.
-fn is_typo(a: &str, b: &str) -> bool {
-    let [digits_a, digits_b] = [a, b].map(|level| level.bytes().filter(u8::is_ascii_digit));
-    let [stem_a, stem_b] = [a, b].map(|level| &level.as_bytes()[..level.len() - 1]);
-    a.len().max(b.len()) >= 4
-        && a.len().abs_diff(b.len()) <= 1
-        && digits_a.eq(digits_b)
-        && stem_a != stem_b
-        && strsim::osa_distance(a, b) == 1
 }
 
 /// A subscription that matches a topic. Of the subscribers with the same `$share` filter, one gets each message.
@@ -204,38 +162,4 @@ async fn publishers(sources: &Sources, filter: &str, hashes: &[u64]) -> Result<N
     let hashes = Arc::<[u64]>::from(hashes);
     let probe = |to| Probe::Publishers(filter.clone(), hashes.clone(), to);
     Ok(sources.shards.ask_each(probe).await?.concat())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_typing_error_is_told_from_another_topic() {
-        let topic = "plant/pump-7/valve-a";
-        for filter in [
-            "/plant/#",
-            "Plant/+/valve-a",
-            "palnt/#",
-            "plants/#",
-            "plant/pump7/#",
-            "plant/*/valve-a",
-            "$share/g/plant/pump-7/valve-a/ ",
-        ] {
-            assert_eq!(
-                fit(filter, topic),
-                Some(Fit::NearMiss(topic.to_owned())),
-                "{filter}"
-            );
-        }
-        for filter in [
-            "plant/pump-8/#",
-            "plant/+/valve-b",
-            "plant/+/status",
-            "palnt/pupm-7/#",
-        ] {
-            assert_eq!(fit(filter, topic), None, "{filter}");
-        }
-        assert_eq!(fit("plant/#", topic), Some(Fit::Matches));
-    }
 }
