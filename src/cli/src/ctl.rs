@@ -73,7 +73,7 @@ fn run_at_broker(ctl: &mut Context, command: Command) -> anyhow::Result<()> {
         Command::Completion { .. } | Command::Contexts { .. } => Ok(()),
         Command::Login { user } => login::log_in(ctl, &user),
         Command::Logout => login::log_out(ctl),
-        Command::Reload => status::reload(ctl),
+        Command::Reload { same_secrets } => status::reload(ctl, same_secrets),
         Command::Status => status::status(ctl),
         Command::Nodes { expected } => cluster::nodes(ctl, &expected),
         Command::Clients(selection) => clients::list(ctl, &selection),

@@ -78,7 +78,11 @@ pub(super) enum Command {
         command: Option<ContextCommand>,
     },
     /// Have every node apply its changed files, and report on each
-    Reload,
+    Reload {
+        /// Fail unless all nodes then have the same cluster secrets
+        #[arg(long)]
+        same_secrets: bool,
+    },
     /// Show the load and the problems of each node; with --wait, until there are none
     Status,
     /// List the nodes; with --wait, until all are up and the next one may stop

@@ -153,8 +153,12 @@ pub(super) fn status(ctl: &Context) -> Result<()> {
     }
 }
 
-pub(super) fn reload(ctl: &Context) -> Result<()> {
-    let answer = ctl.ask(Method::POST, "/api/v1/reload")?;
+pub(super) fn reload(ctl: &Context, same_secrets: bool) -> Result<()> {
+    let path = match same_secrets {
+        true => "/api/v1/reload?same_secrets=true",
+        false => "/api/v1/reload",
+    };
+    let answer = ctl.ask(Method::POST, path)?;
     let mut rows = Vec::new();
     for node in items(&answer) {
         let name = &node["node"];
