@@ -8,12 +8,28 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} does not answer scrapes"
+      # An alert for a loss has no "for", so that the shortest burst fires it. increase() does not see the first value of a
+      # series, so "unless" finds the series that begin with a loss.
       - alert: CorqttMessagesDropped
-        expr: sum by (instance, reason) (rate(corqtt_messages_dropped_total{reason!~"offline|expired|session-ended|not-authorized"}[5m])) > 0
+        expr: >-
+          sum by (instance, reason) (
+          increase(corqtt_messages_dropped_total{reason=~"queue-full-(oldest|new)|memory-max|too-large|outbox-.*|node-removed|stranded"}[10m]) > 0
+          or corqtt_messages_dropped_total{reason=~"queue-full-(oldest|new)|memory-max|too-large|outbox-.*|node-removed|stranded"} > 0
+          unless last_over_time(corqtt_messages_dropped_total{reason=~"queue-full-(oldest|new)|memory-max|too-large|outbox-.*|node-removed|stranded"}[1h] offset 10m)
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost acknowledged messages ({{ $labels.reason }}); corqtt ctl status names the clients"
+      # These messages had QoS 0, or their publishers were told.
+      - alert: CorqttMessagesKeepDropping
+        expr: >-
+          sum by (instance, reason) (
+          rate(corqtt_messages_dropped_total{reason=~"out-buffer|writes-pending|lane-full|queue-full-rejected|store-full|refused-by-client"}[5m])
+          ) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} drops messages ({{ $labels.reason }})"
+          summary: "{{ $labels.instance }} keeps dropping messages ({{ $labels.reason }}); corqtt ctl status names the clients"
       - alert: CorqttLimitReached
         expr: sum by (instance, reason) (rate(corqtt_limits_reached_total[5m])) > 0
         for: 10m
@@ -70,7 +86,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot read its store, so stored queues wait"
       - alert: CorqttStoreRowsDamaged
-        expr: increase(corqtt_store_damaged_rows_total[10m]) > 0
+        expr: >-
+          increase(corqtt_store_damaged_rows_total[10m]) > 0
+          or corqtt_store_damaged_rows_total > 0
+          unless last_over_time(corqtt_store_damaged_rows_total[1h] offset 10m)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has lost messages in damaged rows; its log names the clients"
@@ -118,8 +137,14 @@ groups:
       - alert: CorqttEventsLost
         expr: >-
           increase(corqtt_webhook_events_total{outcome=~"rejected|dropped_full"}[10m]) > 0
+          or corqtt_webhook_events_total{outcome=~"rejected|dropped_full"} > 0
+          unless last_over_time(corqtt_webhook_events_total{outcome=~"rejected|dropped_full"}[1h] offset 10m)
           or increase(corqtt_events_topics_total{outcome=~"rejected|dropped_full"}[10m]) > 0
+          or corqtt_events_topics_total{outcome=~"rejected|dropped_full"} > 0
+          unless last_over_time(corqtt_events_topics_total{outcome=~"rejected|dropped_full"}[1h] offset 10m)
           or increase(corqtt_events_dropped_total[10m]) > 0
+          or corqtt_events_dropped_total > 0
+          unless last_over_time(corqtt_events_dropped_total[1h] offset 10m)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has lost events, so a consumer's view of presence may be wrong"
@@ -136,7 +161,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has held records for Kafka for over five minutes"
       - alert: CorqttBridgeRecordsLost
-        expr: increase(corqtt_bridge_records_total{outcome=~"rejected|dropped_full|refused_full"}[10m]) > 0
+        expr: >-
+          increase(corqtt_bridge_records_total{outcome=~"rejected|dropped_full|refused_full"}[10m]) > 0
+          or corqtt_bridge_records_total{outcome=~"rejected|dropped_full|refused_full"} > 0
+          unless last_over_time(corqtt_bridge_records_total{outcome=~"rejected|dropped_full|refused_full"}[1h] offset 10m)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has records that do not reach Kafka ({{ $labels.outcome }})"

@@ -89,6 +89,45 @@ def test_a_group_has_stalled_only_if_no_node_with_a_backlog_gives_any_away(tmp_p
     check_alert(tmp_path, "CorqttGroupStalled", stalled, busy_elsewhere)
 
 
+@pytest.mark.parametrize(
+    ("alert", "series"),
+    [
+        ("CorqttMessagesDropped", 'corqtt_messages_dropped_total{reason="queue-full-oldest"}'),
+        ("CorqttMessagesDropped", 'corqtt_messages_dropped_total{reason="outbox-full"}'),
+        ("CorqttStoreRowsDamaged", "corqtt_store_damaged_rows_total"),
+        ("CorqttEventsLost", 'corqtt_webhook_events_total{outcome="dropped_full"}'),
+        ("CorqttBridgeRecordsLost", 'corqtt_bridge_records_total{outcome="dropped_full"}'),
+    ],
+)
+def test_one_burst_of_losses_fires_its_alert_at_once_and_for_a_while(tmp_path, alert, series):
+    # one sample a minute; the loss is seen at minute 20
+    firing_at = {
+        "0x19 900x20": (20, 28),
+        "_x20 900x20": (20, 28),
+        "0x19 900 0x19": (20, 28),
+        "0x40": (),
+        "900x12 _x7 900x20": (),
+    }
+    query = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}})'
+    cases = [
+        {
+            "interval": "1m",
+            "input_series": [{"series": series, "values": values}],
+            "promql_expr_test": [
+                {"expr": query, "eval_time": f"{at}m", "exp_samples": [{"labels": "{}", "value": 1}] * (at in minutes)}
+                for at in (19, 20, 28, 35)
+            ],
+        }
+        for values, minutes in firing_at.items()
+    ]
+    run_promtool(tmp_path, cases)
+
+
+def run_promtool(tmp_path, cases):
+    (tmp_path / "cases.yml").write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": cases}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "cases.yml"], check=True)
+
+
 def check_alert(tmp_path, alert, bad, good):
     """By metric, `bad` and `good` have a series for each node, in promtool's notation, with one sample a minute."""
 
@@ -105,9 +144,7 @@ def check_alert(tmp_path, alert, bad, good):
             "promql_expr_test": [{"expr": query, "eval_time": "20m", "exp_samples": expected}],
         }
 
-    cases = [case(bad, [{"labels": "{}", "value": 1}]), case(good, [])]
-    (tmp_path / "cases.yml").write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": cases}))
-    subprocess.run(["promtool", "test", "rules", tmp_path / "cases.yml"], check=True)
+    run_promtool(tmp_path, [case(bad, [{"labels": "{}", "value": 1}]), case(good, [])])
 
 
 def test_prometheus_scrapes_with_a_token(node, tmp_path):
