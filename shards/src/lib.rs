@@ -80,23 +80,29 @@ pub use event_loop::message::{DrainStep, HandOff, Relayed, ToShard};
 pub use flows::event_loop::driver::{
     Driven, StartError, Starting, glommio_available, locked_memory_kib, start, start_with_probes,
 };
+#[doc(hidden)]
+pub use flows::observe::causes::ShardCauses;
 #[cfg(feature = "doubles")]
 #[doc(hidden)]
 pub use flows::observe::census::{Census, SessionUse};
 pub use flows::observe::probing::*;
 pub use mqtt::problems::{Problem, ProblemKind};
 #[doc(hidden)]
-pub use observe::attempts::Attempts;
+pub use observe::attempts::{Attempts, LastFailure};
+#[doc(hidden)]
+pub use observe::cause_log::{AffectedClient, CauseReport};
+#[doc(hidden)]
+pub use observe::causes::{Cause, Explanation, Threshold, Unit};
 #[doc(hidden)]
 pub use observe::group_figures::{GroupFigures, GroupName};
 #[doc(hidden)]
 pub use observe::group_report::{GroupPart, GroupSelection, MemberReport, SegmentReport};
 pub use observe::metrics::Clients;
+#[doc(hidden)]
+pub use observe::probe::{ClientHistory, Overlap, RetainedSlice};
 pub use observe::probe::{
     ClientReport, Measure, Purged, QueuePage, Ranking, Rebalancing, Subscriber, Tapped,
 };
-#[doc(hidden)]
-pub use observe::probe::{Overlap, RetainedSlice};
 pub use observe::topic_rates::TopicRate;
 pub use observe::trace::{Trace, TraceEvent, TraceOptions};
 pub use persist::commit_delay::COMMIT_HOLD_MAX;

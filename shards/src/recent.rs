@@ -21,11 +21,29 @@ impl<T, const KEPT: usize> Default for Recent<T, KEPT> {
 
 impl<T, const KEPT: usize> Recent<T, KEPT> {
     pub(crate) fn insert(&mut self, key: u64, value: T) {
+        self.make_room();
+        self.newer.insert(key, value);
+    }
+
+    /// The entry counts as new again.
+    pub(crate) fn get_or_default(&mut self, key: u64) -> &mut T
+    where
+        T: Default,
+    {
+        let mut older = None;
+        if !self.newer.contains_key(&key) {
+            older = self.older.remove(&key);
+            self.make_room();
+        }
+        let entry = self.newer.entry(key);
+        entry.or_insert_with(|| older.unwrap_or_default())
+    }
+
+    fn make_room(&mut self) {
         if self.newer.len() == KEPT {
             std::mem::swap(&mut self.newer, &mut self.older);
             self.newer.clear();
         }
-        self.newer.insert(key, value);
     }
 
     pub(crate) fn get(&self, key: u64) -> Option<&T> {

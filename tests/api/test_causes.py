@@ -30,7 +30,7 @@ def causes(broker, name):
 
 @pytest.mark.parametrize(
     ("version", "settings", "step"),
-    [(V311, {}, "Clean Session"), (V5, {}, "Clean Start"), (V5, {"clean": False}, "Set a Session Expiry Interval")],
+    [(V311, {}, "Clean Session"), (V5, {}, "Clean Start"), (V5, {"clean": False}, "set a Session Expiry Interval")],
 )
 def test_a_session_that_did_not_outlive_its_connection(spawn, connect, version, settings, step):
     broker = spawn()
@@ -54,6 +54,14 @@ def test_a_member_that_sticky_starves(spawn, connect):
     found = causes(broker, "second")
     assert "sticky gives all messages to one member" in found["group-strategy"]
     assert "nothing-matched" not in found
+
+
+def test_a_command_topic_on_which_nothing_has_come_is_no_warning(spawn, connect):
+    broker = spawn()
+    connect(broker, "backend", "devices/+/state").publish("devices/a4df12/command", qos=1)
+    connect(broker, "pump", "devices/a4cf12/command").publish("devices/a4cf12/state", qos=1)
+    assert list(causes(broker, "pump")) == ["none"]
+    assert Api(broker).get("/api/v1/causes")["items"] == []
 
 
 def test_messages_that_have_expired(spawn, connect):

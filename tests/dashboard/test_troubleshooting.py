@@ -18,7 +18,7 @@ CAUSES = {
     "mistyped": r'"plant/sensros/#" may be mistyped.*"plant/sensors/1"',
     "twin": "Two devices may share this client id",
     "silent": "900 unacknowledged messages",
-    "overflowing": "its queue is full",
+    "overflowing": "subscriber's queue is full",
     "forgetful": r'login.*refused.*password.*User: "device"',
     "stranded": r"Its session is on node\d, which is down",
 }
@@ -138,6 +138,12 @@ def test_each_cause_is_named_and_can_be_followed_up(nodes, page):
     other, doomed = (node for node in nodes if node is not home)
     with Devices() as devices:
         publisher = plant_causes(devices, home, other, doomed)
+        visit(page, home, "overview")
+        denied = page.get_by_role("region", name="Health").get_by_role("listitem").filter(has_text="(subscription-denied)")
+        expect(denied).to_contain_text("office/<img")
+        look(page, "overview-notes")
+        denied.get_by_role("link").click()
+        expect(page.get_by_role("region", name="Diagnosis")).to_contain_text("Next step: narrow the filter")
         for name in list(CAUSES)[:-1]:
             find_cause(page, home, name)
         find_and_purge_the_longest_queue(page, home)

@@ -78,9 +78,11 @@ pub(crate) mod net {
 pub(crate) mod observe {
     pub(crate) mod accounting;
     pub(crate) mod admin;
+    pub(crate) mod causes;
     #[cfg(feature = "doubles")]
     pub(crate) mod census;
     pub(crate) mod clients;
+    pub(crate) mod close_causes;
     pub(crate) mod events;
     pub(crate) mod groups;
     pub(crate) mod inspect;

@@ -100,13 +100,8 @@ impl Why {
     }
 
     pub(crate) fn denied_user(&self) -> Option<&str> {
-        // other brokers take a token as the user name, and it must not reach the log
-        let is_token = |name: &str| name.contains("eyJ") && name.matches('.').count() >= 2;
         match self {
-            Self::Denied(denial) => match denial.username.as_deref() {
-                Some(name) if is_token(name) => Some("(a token; send it as the password)"),
-                name => name,
-            },
+            Self::Denied(denial) => denial.username.as_deref().map(without_token),
             _ => None,
         }
     }
@@ -141,6 +136,14 @@ impl std::fmt::Display for Why {
             Self::Transport(errno) => write!(f, "connection: {errno}"),
             Self::Layers(error) => error.fmt(f),
         }
+    }
+}
+
+/// A user name for operators. Other brokers take a token as the user name, and it must not be shown.
+pub(crate) fn without_token(name: &str) -> &str {
+    match name.contains("eyJ") && name.matches('.').count() >= 2 {
+        true => "(a token; send it as the password)",
+        false => name,
     }
 }
 

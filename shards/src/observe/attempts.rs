@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::net::reason::Why;
+use crate::observe::causes::Cause;
 use crate::observe::idle_cuts::IdleCuts;
 
 /// An attempt counts for one to two of these periods.
@@ -26,12 +27,20 @@ pub struct Attempts {
     pub failed: u64,
     /// The age in ms of the last accepted connection.
     pub accepted_ms_ago: Option<u64>,
-    /// The age in ms of the last refused login, and its cause.
-    pub last_denial: Option<(u64, String)>,
-    /// The age in ms of the last other failure, and its cause.
-    pub last_failure: Option<(u64, String)>,
+    pub last_denial: Option<LastFailure>,
+    pub last_failure: Option<LastFailure>,
     /// For some of the clients that the network keeps disconnecting while they are idle: after how many ms.
     pub idle_cuts_ms: Vec<u64>,
+}
+
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct LastFailure {
+    pub ms_ago: u64,
+    pub cause: Cause,
+    /// As in the log.
+    pub reason: String,
 }
 
 #[derive(Debug, Default)]
@@ -47,8 +56,8 @@ struct Period {
 struct OfListener {
     periods: [Period; 2],
     accepted_ms: Option<u64>,
-    last_denial: Option<(u64, Why)>,
-    last_failure: Option<(u64, Why)>,
+    last_denial: Option<(u64, Cause, Why)>,
+    last_failure: Option<(u64, Cause, Why)>,
     idle_cuts: IdleCuts,
 }
 
@@ -82,7 +91,13 @@ impl AttemptLog {
     }
 
     /// `client` is a hash that tells clients apart.
-    pub(crate) fn failed(&mut self, listener: u16, why: Why, client: u64, now_ms: u64) {
+    pub(crate) fn failed(
+        &mut self,
+        listener: u16,
+        (cause, why): (Cause, Why),
+        client: u64,
+        now_ms: u64,
+    ) {
         let log = self.of(listener);
         let period = log.period(now_ms);
         if matches!(why, Why::Denied(_)) {
@@ -91,16 +106,20 @@ impl AttemptLog {
             if clients.len() < DENIED_CLIENTS_MAX && !clients.contains(&client) {
                 clients.push(client);
             }
-            log.last_denial = Some((now_ms, why));
+            log.last_denial = Some((now_ms, cause, why));
         } else {
             period.failed += 1;
-            log.last_failure = Some((now_ms, why));
+            log.last_failure = Some((now_ms, cause, why));
         }
     }
 
     /// `ids` are those of the listeners, in their order.
     pub(crate) fn report(&self, ids: &[&str], now_ms: u64) -> Vec<Attempts> {
-        let aged = |(at_ms, why): &(u64, Why)| (now_ms.saturating_sub(*at_ms), why.to_string());
+        let aged = |(at_ms, cause, why): &(u64, Cause, Why)| LastFailure {
+            ms_ago: now_ms.saturating_sub(*at_ms),
+            cause: *cause,
+            reason: why.to_string(),
+        };
         let report = |(listener, log): (&u16, &OfListener)| {
             let mut all = Attempts {
                 listener: (*ids.get(usize::from(*listener))?).to_owned(),
@@ -134,7 +153,7 @@ mod tests {
     #[test]
     fn a_failure_counts_for_up_to_a_minute() {
         let mut log = AttemptLog::default();
-        log.failed(0, Why::Broker("no"), 0, PERIOD_MS);
+        log.failed(0, (Cause::IdInvalid, Why::Broker("no")), 0, PERIOD_MS);
         let failed = |now_ms| log.report(&["tcp"], now_ms)[0].failed;
         assert_eq!([failed(3 * PERIOD_MS - 1), failed(3 * PERIOD_MS)], [1, 0]);
     }

@@ -10,6 +10,7 @@ use corqtt_port::inspect::{Disconnect, Search};
 
 use crate::mqtt::problems::shortened;
 use crate::net::reason::Why;
+use crate::observe::causes::Cause;
 use crate::socket::listener::Peer;
 
 /// Disconnects that a shard remembers, of each of the two kinds.
@@ -22,6 +23,7 @@ struct Record {
     username: Box<str>,
     peer: Peer,
     why: Why,
+    cause: Option<Cause>,
     at_ms: u64,
     serial: u64,
 }
@@ -52,7 +54,7 @@ impl Disconnects {
         &mut self,
         (id, username): (Box<str>, Box<str>),
         peer: Peer,
-        why: &Why,
+        (why, cause): (&Why, Option<Cause>),
         at_ms: u64,
     ) {
         let records = match why {
@@ -67,19 +69,25 @@ impl Disconnects {
             username,
             peer,
             why: why.clone(),
+            cause,
             at_ms,
         });
     }
 
-    /// The newest disconnects of one client, newest first.
+    /// The newest disconnects of one client with their causes, newest first.
     pub(crate) fn of(
         &self,
         client_id: &str,
         count_max: usize,
         calendar: Calendar,
-    ) -> Vec<Arc<Disconnect>> {
+    ) -> Vec<(Arc<Disconnect>, Option<Cause>)> {
         let id = shortened(client_id);
-        self.newest(|record| *record.id == *id, count_max, calendar)
+        let records = self.newest(|record| *record.id == *id, count_max);
+        Vec::from_iter(
+            records
+                .iter()
+                .map(|record| (record.describe(calendar), record.cause)),
+        )
     }
 
     /// The namespaces in which this client id has a record.
@@ -98,19 +106,13 @@ impl Disconnects {
         calendar: Calendar,
     ) -> Vec<Arc<Disconnect>> {
         let mut scratch = String::new();
-        self.newest(
-            |record| search.finds_client(&record.id, &record.username, &mut scratch),
-            count_max,
-            calendar,
-        )
+        let is_match =
+            |record: &Record| search.finds_client(&record.id, &record.username, &mut scratch);
+        let records = self.newest(is_match, count_max);
+        Vec::from_iter(records.iter().map(|record| record.describe(calendar)))
     }
 
-    fn newest(
-        &self,
-        mut is_match: impl FnMut(&Record) -> bool,
-        count_max: usize,
-        calendar: Calendar,
-    ) -> Vec<Arc<Disconnect>> {
+    fn newest(&self, mut is_match: impl FnMut(&Record) -> bool, count_max: usize) -> Vec<&Record> {
         let mut found = Vec::new();
         for records in [&self.faults, &self.others] {
             found.extend(
@@ -121,10 +123,7 @@ impl Disconnects {
             );
         }
         found.sort_by_key(|record| std::cmp::Reverse(record.serial));
+        found.truncate(count_max);
         found
-            .into_iter()
-            .take(count_max)
-            .map(|record| record.describe(calendar))
-            .collect()
     }
 }

@@ -294,12 +294,16 @@ impl Metrics {
         self.waits.committed(upto, self.turns.now_ns());
     }
 
+    /// Each reason for a drop, and its count.
+    pub(crate) fn dropped(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let of_sessions = Drops::REASONS.iter();
+        let of_sessions = of_sessions.map(|(reason, name)| (*name, self.drops.of(*reason)));
+        of_sessions.chain([("lane-full", self.stream_full), ("purged", self.purged)])
+    }
+
     /// A copy of what is counted here; the other fields are 0. `connections` is the shard's number of connections in any
     /// stage.
     pub(crate) fn snapshot(&self, connections: usize) -> ShardMetrics {
-        let dropped = Drops::REASONS
-            .iter()
-            .map(|(reason, name)| (*name, self.drops.of(*reason)));
         ShardMetrics {
             packets_received: self.packets_received,
             messages_received: self.messages_received_by_qos.iter().sum(),
@@ -307,9 +311,7 @@ impl Metrics {
             messages_sent: self.messages_sent,
             messages_relayed: self.messages_relayed,
             sessions_adopted: self.sessions_adopted,
-            dropped: dropped
-                .chain([("lane-full", self.stream_full), ("purged", self.purged)])
-                .collect(),
+            dropped: self.dropped().collect(),
             limited: self.limited.all().collect(),
             refused: self.refused.0.clone(),
             closed: self.closed.0.clone(),

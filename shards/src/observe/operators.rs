@@ -10,6 +10,7 @@ use foldhash::HashMap;
 use crate::caller::Caller;
 use crate::mqtt::activity::Activity;
 use crate::observe::attempts::AttemptLog;
+use crate::observe::cause_log::CauseLog;
 use crate::observe::disconnects::Disconnects;
 use crate::observe::probe::Tapped;
 use crate::observe::topic_rates::TopicRates;
@@ -68,6 +69,7 @@ pub(crate) struct Operators {
     taps: Vec<Tap>,
     disconnects: Disconnects,
     attempts: AttemptLog,
+    causes: CauseLog,
     /// By the hash of its client id, the activity of a session that has ended. The client's next session continues it.
     ended: Recent<Activity>,
     topics: TopicRates,
@@ -111,6 +113,14 @@ impl Operators {
 
     pub(crate) const fn attempts_mut(&mut self) -> &mut AttemptLog {
         &mut self.attempts
+    }
+
+    pub(crate) const fn causes(&self) -> &CauseLog {
+        &self.causes
+    }
+
+    pub(crate) const fn causes_mut(&mut self) -> &mut CauseLog {
+        &mut self.causes
     }
 
     pub(crate) const fn disconnects(&self) -> &Disconnects {

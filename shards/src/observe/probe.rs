@@ -5,10 +5,21 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, QoS};
-use corqtt_port::inspect::{ClientDetails, RetainedMessage, Search};
+use corqtt_port::inspect::{ClientDetails, Disconnect, RetainedMessage, Search};
 use corqtt_session::TransferredMessage;
 
 use crate::config::Network;
+use crate::mqtt::problems::Problem;
+use crate::observe::causes::Cause;
+
+/// A client's drops and refusals, and its last disconnects with their causes.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ClientHistory {
+    pub problems: Vec<Problem>,
+    pub disconnects: Vec<(Arc<Disconnect>, Option<Cause>)>,
+}
 
 /// One step of a listing of retained messages, without expired ones and `$SYS`.
 #[doc(hidden)]

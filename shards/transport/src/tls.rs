@@ -18,9 +18,12 @@ use rustls::unbuffered::{
 };
 use rustls::{CertificateError, Error, HandshakeKind, InvalidMessage};
 
+#[doc(hidden)]
+pub use self::failure::HandshakeFailure;
 pub use self::record_size::max_fragment_size;
 use self::record_size::{Request, align_messages};
 
+mod failure;
 mod record_size;
 
 /// A listener's TLS configuration. It is replaced as a whole when the certificates are reloaded.
@@ -50,6 +53,12 @@ impl fmt::Display for TlsError {
                 write!(f, "TLS: invalid peer certificate: {cause}")
             }
             Self::Rustls(Error::General(cause)) => write!(f, "TLS: {cause}"),
+            Self::Rustls(error) if self.handshake_failure() == Some(HandshakeFailure::Rejected) => {
+                write!(
+                    f,
+                    "TLS: {error} (the client rejects the listener's certificate; does it expect another host name?)"
+                )
+            }
             Self::Rustls(error) => write!(f, "TLS: {error}"),
             Self::KeyExhausted => f.write_str("TLS: the key has encrypted all that it may"),
         }
@@ -68,11 +77,9 @@ impl From<Error> for TlsError {
 fn other_protocol(first_bytes: &[u8]) -> Option<&'static str> {
     const CONNECT: u8 = 0x10;
     if crate::proxy::is_header(first_bytes) {
-        Some(
-            "it begins with a PROXY protocol header, and its address is not in proxy-protocol-from",
-        )
+        Some(failure::SPEAKS_PROXY)
     } else if first_bytes.first() == Some(&CONNECT) {
-        Some("it speaks MQTT without TLS, and this listener needs TLS: is this the right port?")
+        Some(failure::SPEAKS_MQTT)
     } else {
         None
     }

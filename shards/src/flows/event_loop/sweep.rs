@@ -45,16 +45,20 @@ impl Shard {
         self.outbound.shrink();
         self.check_memory();
         self.log_limits();
+        self.record_other_drops();
         self.timers
             .schedule(self.now.mono_ms + pause_ms, Timer::Sweep);
     }
 
     /// Drops expired messages from session queues, so that they do not fill the queues of offline clients. Each call
-    /// continues with the session after the last one examined, and updates the sessions' rates.
+    /// continues with the session after the last one examined, and updates the sessions' rates and states.
     fn drop_expired(&mut self) {
         let mut left = EXPIRED_MAX;
         for _ in 0..self.sessions.slot_count().min(SWEEP_ENTRIES) {
             let session = self.sessions.next_to_sweep();
+            if session.index() == 0 {
+                self.operators.causes_mut().end_sweep_pass();
+            }
             let slot = &mut self.sessions[session];
             if !slot.used {
                 continue;
@@ -72,6 +76,7 @@ impl Shard {
             self.ask_for_page(session);
             self.meter(session);
             self.watch_back_end(session);
+            self.survey_session(session);
             self.inherit_queue(session);
             left -= dropped;
             if left == 0 {

@@ -11,6 +11,7 @@ use crate::event_loop::budget::WORK_MAX;
 use crate::groups::buckets::is_ordered;
 use crate::groups::group::Group;
 use crate::groups::segments::Kind;
+use crate::observe::causes::Cause;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -218,6 +219,7 @@ impl Shard {
         if dropped > 0 {
             let shown = namespace::written(None, &group.filter);
             log::warn!(group = &*shown, messages = dropped; "a shared group has no member left, so its backlog is dropped; declare it in mqtt.shared.declared to keep it");
+            self.record_subject_cause(Cause::GroupDeserted, dropped, &group.filter, "no member");
         }
         false
     }

@@ -8,9 +8,11 @@ use corqtt_port::auth::Identity;
 
 use crate::access::table::Judged;
 use crate::flows::net::decode::MISDIRECTED;
+use crate::flows::observe::causes::victim;
 use crate::limited::Limited;
 use crate::mqtt::problems::ProblemKind;
 use crate::net::reason::{Close, Why};
+use crate::observe::causes::Cause;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::socket::listener::Peer;
@@ -82,16 +84,18 @@ impl Shard {
         (slot.session.client_id(), slot.session.username(), peer)
     }
 
-    /// Logs a refused will at a bounded rate; `rule` says why it was refused.
+    /// Records a refused will, and logs it at a bounded rate; `rule` says why it was refused.
     #[cold]
-    pub(crate) fn will_refused(&self, owner: &Identity, topic: &str, rule: &dyn Display) {
+    pub(crate) fn will_refused(&mut self, owner: &Identity, topic: &str, rule: &dyn Display) {
+        let client = &*owner.client_id;
+        let (_, user) = namespace::split_user(owner.username.as_deref());
+        let topic = &*namespace::written(namespace::split_id(client).0, topic);
+        let peer = owner.remote.parse().ok().map(Peer::Ip);
+        let victim = victim(client, user.unwrap_or_default(), peer);
+        let detail = format_args!("at {topic:?}, rule: {rule}");
+        self.record_cause(Cause::WillDenied, 1, &victim, &detail);
         self.node.lines.wills.count();
         if let Some(times) = self.node.lines.wills.due(self.now.mono_ms) {
-            let (client, (_, user)) = (
-                &*owner.client_id,
-                namespace::split_user(owner.username.as_deref()),
-            );
-            let topic = &*namespace::written(namespace::split_id(client).0, topic);
             log::info!(client = client, user = user, remote = &*owner.remote, topic = topic, rule:% = rule, times = times; "will refused");
         }
     }

@@ -9,6 +9,7 @@ use crate::event_loop::budget::WORK_PER_CLOCK_READ;
 use crate::event_loop::wheel::{Timer, Wheel};
 use crate::limited::Limited;
 use crate::net::connection::Stage;
+use crate::observe::causes::Cause;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
@@ -66,6 +67,7 @@ impl Shard {
         let wait_ns = if let Err(wait_ns) = self.limits.rates_mut().take(session, self.now.mono_ms)
         {
             self.limited_client(Limited::PublishRate, slot);
+            self.record_session_cause(Cause::PublishRate, 1, session, &"");
             wait_ns
         } else if let Err(wait_ns) = self.pace_tenant(session, bytes, || ends_soon(input)) {
             self.limits.rates_mut().give_back(session);

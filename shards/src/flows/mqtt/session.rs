@@ -120,6 +120,7 @@ impl Shard {
         });
         if !is_segment_id(self.sessions[session].session.client_id()) {
             self.report_session_ended(session);
+            self.record_ended_queue(session);
         }
         self.remove_session(session);
     }

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Accepts connections and registers their sockets.
 
-use std::fmt::Display;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
@@ -10,6 +9,7 @@ use corqtt_transport::Transport;
 
 use crate::limited::Limited;
 use crate::net::reason::Why;
+use crate::observe::causes::Cause;
 use crate::shard::Shard;
 use crate::socket::layers::Layered;
 use crate::socket::listener::Peer;
@@ -105,19 +105,16 @@ impl Shard {
 
     /// Counts an accepted connection against the limits. Returns false if a limit refuses it; the refusal is counted, and
     /// the caller closes the socket by dropping it.
-    pub(crate) fn admit(
-        &mut self,
-        listener: u16,
-        address: Option<IpAddr>,
-        peer: impl Display,
-    ) -> bool {
+    pub(crate) fn admit(&mut self, listener: u16, address: Option<IpAddr>, peer: Peer) -> bool {
         let admitted = self
             .memory_for_connection()
             .and_then(|()| self.node.admit(listener, address));
         if let Err(limit) = admitted {
             self.metrics.connection_refused(limit);
+            let (cause, why) = (Cause::ConnectionLimit, Why::Limit(limit));
+            self.record_early_refusal(cause, Some(listener), peer, &why);
             let attempts = self.operators.attempts_mut();
-            attempts.failed(listener, Why::Limit(limit), 0, self.now.mono_ms);
+            attempts.failed(listener, (cause, why), 0, self.now.mono_ms);
             self.limited(limit, peer);
         }
         admitted.is_ok()

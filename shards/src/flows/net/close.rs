@@ -86,18 +86,15 @@ impl Shard {
         let held_bytes = self.held_bytes();
         drop(self.connections.take_carry(slot));
         self.metrics.connection_ended(close, was_live);
-        self.record_disconnect(slot, &close.why);
+        self.record_close(slot, close);
         if was_live {
             self.end_stand_in(slot);
             self.end_overflow(slot, session);
             self.report_disconnected(slot, close);
             self.log_disconnect(self.client_of(slot), peer, close);
-        } else {
-            self.record_refusal(slot, close);
+        } else if !matches!(close.why, Why::Limit(_)) {
             // a limit has been logged already
-            if !matches!(close.why, Why::Limit(_)) {
-                self.connection_refused(self.client_of(slot), peer, &close.why);
-            }
+            self.connection_refused(self.client_of(slot), peer, &close.why);
         }
         // an admitted client that has not ended the connection may still be writing, so a working socket lingers: closing
         // now would cause a reset that discards what the client has not read yet

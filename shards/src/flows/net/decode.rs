@@ -18,9 +18,12 @@ use crate::slot::ConnectionSlot;
 /// The first bytes of a TLS handshake. They also have the type bits of a CONNECT, but no CONNECT has a Remaining Length of
 /// 3.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
-const SPEAKS_TLS: &str = "it speaks TLS, and this listener does not: is this the right port?";
-const SPEAKS_PROXY: &str =
+pub(crate) const SPEAKS_TLS: &str =
+    "it speaks TLS, and this listener does not: is this the right port?";
+pub(crate) const SPEAKS_PROXY: &str =
     "it speaks the PROXY protocol, and its address is not in proxy-protocol-from";
+pub(crate) const SPEAKS_HTTP: &str =
+    "it speaks HTTP or WebSocket, and this listener does not: is this the right port?";
 pub(crate) const NOT_CONNECT: &str = "the first packet was not CONNECT";
 /// Reasons that point to a mistake in the setup, and so are logged at info level.
 pub(crate) const MISDIRECTED: [&str; 2] = [SPEAKS_TLS, SPEAKS_PROXY];
@@ -46,6 +49,8 @@ fn instead_of_connect(bytes: &[u8]) -> Option<&'static str> {
         None
     } else if proxy::is_header(bytes) {
         Some(SPEAKS_PROXY)
+    } else if bytes.starts_with(b"GET ") {
+        Some(SPEAKS_HTTP)
     } else {
         Some(NOT_CONNECT)
     }

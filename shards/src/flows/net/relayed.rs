@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use corqtt_transport::Transport;
 
 use crate::event_loop::message::Relayed;
+use crate::flows::observe::close_causes::cause_of;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::socket::layers::Layered;
@@ -33,12 +34,20 @@ impl Shard {
             Relayed::Limited(limit) => {
                 self.metrics.connection_refused(limit);
                 self.limited(limit, peer);
+                self.record_relayed_refusal(peer, &Close::silent(Why::Limit(limit)));
             }
             Relayed::Failed(error) => {
                 let close = Close::silent(Why::Layers(error));
                 self.metrics.connection_ended(&close, false);
                 self.connection_refused(None, peer, &close.why);
+                self.record_relayed_refusal(peer, &close);
             }
+        }
+    }
+
+    fn record_relayed_refusal(&mut self, peer: Peer, close: &Close) {
+        if let Some(cause) = cause_of(close, false) {
+            self.record_early_refusal(cause, None, peer, &close.why);
         }
     }
 }

@@ -6,7 +6,9 @@ use corqtt_session::{DropReason, Drops};
 
 use crate::access::table::Judged;
 use crate::flows::access::judge::{names_of, ruling};
+use crate::flows::observe::causes::{last_subject, victim_of};
 use crate::mqtt::problems::{ProblemKind, shortened};
+use crate::observe::causes::Cause;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -134,6 +136,20 @@ impl Shard {
             {
                 problem.rule.extend(ruling.words().map(shortened));
             }
+        }
+        let slot = &self.sessions[session];
+        let mut problems = slot.activity.problems().iter();
+        let Some(problem) = problems.find(|of| of.kind == kind && of.reason == reason) else {
+            return;
+        };
+        if let Some(cause) = Cause::of_problem(kind.name(), reason) {
+            let mut victim = victim_of(slot, &self.connections);
+            // a client that leaves its id to the broker has another one with each connection
+            if slot.has_assigned_id {
+                victim.id = "";
+            }
+            let (causes, detail) = (self.operators.causes_mut(), last_subject(problem));
+            causes.record((cause, count), &victim, &detail, self.now.mono_ms);
         }
         if self.operators.tracer().is_on() {
             let rule = problem.rule.clone();

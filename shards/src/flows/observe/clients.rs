@@ -11,7 +11,7 @@ use crate::mqtt::activity::{Start, Traffic};
 use crate::observe::listing::{COPY_COST, Cost, is_wanted};
 use crate::observe::probe::{ClientReport, Measure, Ranking, Subscriber};
 use crate::shard::Shard;
-use crate::slot::SessionSlot;
+use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::socket::listener::Peer;
 
 /// The most subscriptions, and bytes of their filters, in the description of one client.
@@ -185,6 +185,19 @@ impl Shard {
         current.or_else(|| slot.activity.past.as_ref()?.peer)
     }
 
+    /// The output that waits behind a full socket.
+    pub(super) fn unread_bytes(&self, slot: ConnectionSlot) -> usize {
+        if !self
+            .connections
+            .get(slot)
+            .is_some_and(|connection| connection.write_blocked)
+        {
+            return 0;
+        }
+        let (_, overflow_bytes) = self.limits.overflows().size(slot);
+        self.connections.output_len(slot) + overflow_bytes
+    }
+
     fn traffic_of(&self, session: SessionSlot) -> Traffic {
         let slot = &self.sessions[session];
         let last = || Some(slot.activity.past.as_ref()?.traffic);
@@ -238,12 +251,9 @@ impl Shard {
                 .operators
                 .disconnects()
                 .of(state.client_id(), 1, calendar)
-                .pop(),
+                .pop()
+                .map(|(disconnect, _)| disconnect),
         };
-        let is_blocked = self
-            .connections
-            .get(slot.connection)
-            .is_some_and(|connection| connection.write_blocked);
         ClientReport {
             tenant: namespace::split_id(state.client_id())
                 .0
@@ -254,12 +264,7 @@ impl Shard {
             received_per_sec: activity.received.per_sec(),
             sent_per_sec: activity.sent.per_sec(),
             queued_bytes: state.queue_bytes(),
-            unread_bytes: if is_blocked {
-                let (_, overflow_bytes) = self.limits.overflows().size(slot.connection);
-                self.connections.output_len(slot.connection) + overflow_bytes
-            } else {
-                0
-            },
+            unread_bytes: self.unread_bytes(slot.connection),
             overlap: None,
             refused: activity.refused(),
             reconnects: activity.reconnects,

@@ -2,7 +2,6 @@
 //! Carries out operators' orders, and records connects and disconnects for operators.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter, namespace};
@@ -11,16 +10,16 @@ use corqtt_port::inspect::Refusal;
 use corqtt_topics::{Publisher, Subscription};
 
 use crate::caller::{Caller, Outcome};
-use crate::flows::cluster::redirect::SHUTTING_DOWN;
-use crate::flows::net::decode::MISDIRECTED;
+use crate::flows::observe::causes::victim;
+use crate::flows::observe::close_causes::cause_of;
 use crate::flows::observe::tracing::subject;
 use crate::flows::route::answers::Answers;
 use crate::flows::sinks::Sender;
-use crate::limited::Limited;
 use crate::mqtt::activity::Start;
 use crate::mqtt::problems::shortened;
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
+use crate::net::reason::{Close, Why};
+use crate::observe::causes::Cause;
 use crate::observe::operators::Waiting;
 use crate::route::fan_outs::Next;
 use crate::routed::{Routed, Source};
@@ -28,20 +27,15 @@ use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;
 
-/// False for port checks, and for the refusals that an operator has asked for.
-fn is_fault(close: &Close) -> bool {
-    let is_meant = matches!(
-        close.reason,
-        Some(ReasonCode::BANNED | ReasonCode::USE_ANOTHER_SERVER | ReasonCode::SERVER_MOVED)
-    );
-    !is_meant
-        && match &close.why {
-            Why::Disconnected(_) | Why::Transport(_) | Why::Limit(Limited::ConnectTimeout) => false,
-            Why::Client(what) => MISDIRECTED.contains(what),
-            Why::Broker(why) => ![SHUTTING_DOWN, TENANT_AT_QUOTA, TENANT_SUSPENDED].contains(why),
-            Why::Denied(_) | Why::Limit(_) | Why::Malformed(_) | Why::Layers(_) => true,
-        }
-}
+/// The causes that say nothing about a listener: scanners have them, or an operator has asked for them.
+const NOT_OF_LISTENER: [Cause; 6] = [
+    Cause::NotMqtt,
+    Cause::HttpOnMqtt,
+    Cause::ConnectTimeout,
+    Cause::Banned,
+    Cause::TenantFull,
+    Cause::TenantSuspended,
+];
 
 impl Shard {
     /// Records for operators that the connection in `slot` has got its CONNACK.
@@ -65,6 +59,7 @@ impl Shard {
             (_, true) => Start::Resumed,
             _ => Start::Missing,
         };
+        self.operators.causes_mut().add_newcomer(connection.session);
         let (listener, client) = (connection.listener, self.client_hash(slot));
         let attempts = self.operators.attempts_mut();
         attempts.accepted(listener, client, self.now.mono_ms);
@@ -74,26 +69,28 @@ impl Shard {
         self.sessions.hash(self.client_of(slot).unwrap_or_default())
     }
 
-    /// Records that the connection in `slot` ends before its client is admitted, unless that is no fault.
-    pub(crate) fn record_refusal(&mut self, slot: ConnectionSlot, close: &Close) {
-        if is_fault(close) {
+    /// Records for operators that the connection in `slot` ends.
+    pub(crate) fn record_close(&mut self, slot: ConnectionSlot, close: &Close) {
+        let was_live = self.connections[slot].stage == Stage::Live;
+        let cause = cause_of(close, was_live);
+        self.record_disconnect(slot, &close.why, cause);
+        self.record_habits(slot, &close.why);
+        let Some(cause) = cause else {
+            return;
+        };
+        self.record_close_cause(slot, cause, &close.why);
+        if !was_live && !NOT_OF_LISTENER.contains(&cause) {
             let connection = &self.connections[slot];
             let names = subject(connection, &self.sessions);
-            // clients without an id differ only in their user or address
-            let address = connection.peer.ip().filter(|_| names.id.is_empty());
-            let client = BuildHasherDefault::<DefaultHasher>::new().hash_one((
-                names.id,
-                names.username,
-                address,
-            ));
-            let (listener, why) = (connection.listener, close.why.clone());
+            let client = victim(names.id, names.username, names.peer).key();
+            let (listener, failure) = (connection.listener, (cause, close.why.clone()));
             let attempts = self.operators.attempts_mut();
-            attempts.failed(listener, why, client, self.now.mono_ms);
+            attempts.failed(listener, failure, client, self.now.mono_ms);
         }
     }
 
-    /// Records for operators that the connection in `slot` ends, unless it has no client id, such as a port check.
-    pub(crate) fn record_disconnect(&mut self, slot: ConnectionSlot, why: &Why) {
+    /// Adds to the history of the connection's client id, if it has one.
+    fn record_disconnect(&mut self, slot: ConnectionSlot, why: &Why, cause: Option<Cause>) {
         if self.client_of(slot).is_none() {
             return;
         }
@@ -120,7 +117,7 @@ impl Shard {
         self.operators.disconnects_mut().record(
             (id, username),
             connection.peer,
-            why,
+            (why, cause),
             self.now.wall_ms,
         );
     }

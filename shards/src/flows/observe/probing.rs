@@ -20,6 +20,7 @@ use crate::bridge::BridgeRequest;
 use crate::caller::{Caller, Outcome, ReplyTo, reply};
 use crate::config::ClientLimits;
 use crate::event_loop::budget::WORK_MAX;
+use crate::flows::observe::causes::ShardCauses;
 use crate::hooks::calls::HookCalls;
 use crate::hooks::{HookMonitor, Refusal, ShardHooks};
 use crate::mqtt::problems::Problem;
@@ -28,7 +29,8 @@ use crate::observe::attempts::Attempts;
 use crate::observe::group_report::{GroupPart, GroupSelection};
 use crate::observe::listing::Cost;
 use crate::observe::probe::{
-    ClientReport, Purged, QueuePage, Ranking, Rebalancing, RetainedSlice, Subscriber, Tapped,
+    ClientHistory, ClientReport, Purged, QueuePage, Ranking, Rebalancing, RetainedSlice,
+    Subscriber, Tapped,
 };
 use crate::observe::topic_rates::TopicRate;
 use crate::observe::trace::Trace;
@@ -147,6 +149,12 @@ pub enum Probe {
     /// Recent disconnects and refusals, newest first.
     #[doc(hidden)]
     Disconnects(Search, ReplyTo<Vec<Arc<Disconnect>>>),
+    /// As `History`, with the cause of each disconnect.
+    #[doc(hidden)]
+    ExplainedHistory(Arc<str>, ReplyTo<ClientHistory>),
+    /// Why the clients of a namespace, or all clients, are refused, dropped or unstable.
+    #[doc(hidden)]
+    Causes(Option<Box<str>>, ReplyTo<ShardCauses>),
 }
 
 impl Probe {
@@ -233,7 +241,13 @@ impl Shard {
             Probe::Metrics(to) => reply(to, Box::new(self.snapshot_metrics())),
             Probe::Clients(scan, to) => reply(to, self.scan_clients(&scan, cost)),
             Probe::Client(id, to) => reply(to, self.report_client(&id, cost)),
-            Probe::History(id, to) => reply(to, self.history_of(&id)),
+            Probe::History(id, to) => {
+                let history = self.history_of(&id);
+                let disconnects = history.disconnects.into_iter().map(|(ended, _)| ended);
+                reply(to, (history.problems, disconnects.collect()));
+            }
+            Probe::ExplainedHistory(id, to) => reply(to, self.history_of(&id)),
+            Probe::Causes(of, to) => reply(to, self.report_causes(of.as_deref(), cost)),
             Probe::Rank(ranking, to) => reply(to, self.rank_clients(&ranking, cost)),
             Probe::Subscribers(topic, scan, to) => {
                 reply(

@@ -8,10 +8,9 @@ use corqtt_codec::namespace;
 use corqtt_port::admin::ShardMetrics;
 use corqtt_port::inspect::{Disconnect, Scan, Scanned, Search, TreeCursor, TreeSlice, TreeWindow};
 
-use crate::mqtt::problems::Problem;
 use crate::observe::attempts::Attempts;
 use crate::observe::listing::{self, COPY_COST, Cost, TreeStep};
-use crate::observe::probe::RetainedSlice;
+use crate::observe::probe::{ClientHistory, RetainedSlice};
 use crate::observe::topic_rates::TopicRate;
 use crate::shard::Shard;
 
@@ -128,7 +127,7 @@ impl Shard {
         disconnects.find(search, DISCONNECTS_MAX, self.config.calendar)
     }
 
-    pub(super) fn history_of(&mut self, id: &str) -> (Vec<Problem>, Vec<Arc<Disconnect>>) {
+    pub(super) fn history_of(&mut self, id: &str) -> ClientHistory {
         let activity = match self.find_client(id) {
             Some(session) => Some(&self.sessions[session].activity),
             None => self.operators.ended_mut().get(self.sessions.hash(id)),
@@ -138,7 +137,10 @@ impl Shard {
         for problem in &mut problems {
             problem.at_ms = calendar.shown(problem.at_ms);
         }
-        (problems, disconnects.of(id, HISTORY_MAX, calendar))
+        ClientHistory {
+            problems,
+            disconnects: disconnects.of(id, HISTORY_MAX, calendar),
+        }
     }
 
     pub(super) fn namespaces_of(

@@ -9,6 +9,7 @@ use corqtt_topics::{Publisher, ShardId, Stamp};
 
 use crate::limited::Limited;
 use crate::node::shares::RetainedTotals;
+use crate::observe::causes::Cause;
 use crate::routed::{Destination, Routed};
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
@@ -168,6 +169,7 @@ impl Shard {
         let is_limited = self.is_retaining_limited(&message);
         if is_limited && let Err(limit) = self.room_for_retained(&message, stamp) {
             self.limited(limit, &message.topic);
+            self.record_subject_cause(Cause::RetainedLimit, 1, &message.topic, limit.name());
             return false;
         }
         let tenant = self.tenant_of_topic(&message.topic);

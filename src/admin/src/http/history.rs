@@ -77,8 +77,6 @@ pub(crate) struct Recent {
     pub(super) clients: u64,
     pub(super) held_bytes: u64,
     pub(super) received: u64,
-    /// Connections.
-    pub(super) refused: u64,
     pub(super) dropped: BTreeMap<String, u64>,
     pub(super) limited: BTreeMap<String, u64>,
     pub(super) publishes_refused: BTreeMap<String, u64>,
@@ -90,7 +88,6 @@ impl Recent {
     fn add(&mut self, load: &Load) {
         (self.clients, self.held_bytes) = (load.clients, load.held_bytes);
         self.received += load.received;
-        self.refused += load.refused.values().sum::<u64>();
         for (sums, counts) in [
             (&mut self.dropped, &load.dropped),
             (&mut self.limited, &load.limited),

@@ -415,6 +415,15 @@ impl Part for Inventory {
     }
 }
 
+/// For example "12 s ago" or "3 h ago".
+pub(crate) fn ago(secs: u64) -> String {
+    match secs {
+        0..120 => format!("{secs} s ago"),
+        120..7200 => format!("{} min ago", secs / 60),
+        _ => format!("{} h ago", secs / 3600),
+    }
+}
+
 /// For example "1 message" or "3 messages".
 pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
     let count = count.to_string();

@@ -134,7 +134,12 @@ pub(super) fn status(ctl: &Context) -> Result<()> {
     })?;
     login::note_members(ctl, &nodes);
     let problems = listed(&nodes, "problems");
-    ctl.show(&json!({"ok": problems.is_empty(), "nodes": nodes}), || {
+    let (causes, gap) = causes(ctl, &nodes);
+    let mut all = json!({"ok": problems.is_empty(), "nodes": nodes, "causes": causes});
+    if let Some(gap) = &gap {
+        all["causes_incomplete"] = json!(gap);
+    }
+    ctl.show(&all, || {
         print_table(STATUS, &nodes);
         for problem in &problems {
             print(problem);
@@ -142,10 +147,50 @@ pub(super) fn status(ctl: &Context) -> Result<()> {
         for note in listed(&nodes, "notes") {
             print(&format!("note: {note}"));
         }
+        causes.iter().for_each(print_cause);
+        if let Some(gap) = &gap {
+            print(&format!("note: {gap}"));
+        }
     });
     match problems.len() {
         0 => Ok(()),
         count => Err(Exit::Failed.because(crate::outcome::counted(count as u64, "problem"))),
+    }
+}
+
+/// The notes on clients, and why some may be missing. That is no failure: the role `metrics` may not read them.
+fn causes(ctl: &Context, nodes: &[Value]) -> (Vec<Value>, Option<String>) {
+    let answer = match ctl.get("/api/v1/causes") {
+        Ok(answer) => answer,
+        Err(error) => {
+            return (
+                Vec::new(),
+                Some(format!("the notes on clients are not available: {error}")),
+            );
+        }
+    };
+    let is_down = |name: &String| {
+        nodes
+            .iter()
+            .any(|node| node["node"] == **name && node["state"] == "down")
+    };
+    let missing = items(&answer["missing_nodes"]).iter().map(plain);
+    let missing = Vec::from_iter(missing.filter(|name| !is_down(name))).join(", ");
+    let gap = format!(
+        "the notes on clients lack those of {missing}: no answer in time, or a release before 0.6.0"
+    );
+    (
+        items(&answer["items"]).to_vec(),
+        (!missing.is_empty()).then_some(gap),
+    )
+}
+
+fn print_cause(cause: &Value) {
+    let nodes = Some(plain(&cause["nodes"])).filter(|nodes| !nodes.is_empty());
+    let nodes = nodes.as_deref().unwrap_or("broker");
+    print(&format!("note: {nodes}: {}", plain(&cause["text"])));
+    for example in items(&cause["examples"]) {
+        print(&format!("  {}", plain(&example["text"])));
     }
 }
 

@@ -66,6 +66,7 @@ pub(super) async fn diagnose(
         let both = evidence.client.into_iter().chain(part.client);
         evidence.client = both.max_by_key(|client| client.online);
         evidence.problems.extend(part.problems);
+        evidence.notes.extend(part.notes);
         evidence.bridge_problems.extend(part.bridge_problems);
         evidence.disconnects.extend(part.disconnects);
         evidence.broken_links.extend(part.broken_links);
@@ -157,7 +158,10 @@ fn holder(sources: &Sources, id: &str) -> Option<String> {
         .map(|member| member.name.into())
 }
 
-async fn near_misses(sources: &Arc<Sources>, filters: Vec<String>) -> Vec<(String, String)> {
+pub(super) async fn near_misses(
+    sources: &Arc<Sources>,
+    filters: Vec<String>,
+) -> Vec<(String, String)> {
     if filters.is_empty() {
         return Vec::new();
     }

@@ -1,14 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Turns what the nodes know about a client into findings. This file does no IO.
 //!
+//! The meaning and the next step of a refusal, drop or disconnect come from [`Cause`], which `corqtt ctl status` shares.
+//!
 //! Times are RFC 3339 in one format, so they compare as text. A client's text is quoted, which shows spaces and controls.
 
 use corqtt_codec::SHARE_PREFIX;
+use corqtt_shards::Cause;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::local::bans::BanRecord;
-use super::local::clients::{Client, rfc3339};
+use super::local::clients::{Client, Disconnect, rfc3339};
 use super::local::evidence::{BrokenLink, Evidence, Problem};
 use crate::http::problems::counted;
 use Severity::{Error, Info, Warning};
@@ -70,6 +73,19 @@ impl Findings {
             text: text.into(),
         });
     }
+
+    /// Adds a finding that ends with the next step of `cause`. A node of 0.5.0 names no cause for a disconnect.
+    fn explain(
+        &mut self,
+        severity: Severity,
+        name: &'static str,
+        cause: impl Into<Option<Cause>>,
+        text: String,
+    ) {
+        let step = cause.into().map(|cause| cause.explanation().next_step);
+        let step = step.map(|step| format!(" Next step: {step}."));
+        self.add(severity, name, text + &step.unwrap_or_default());
+    }
 }
 
 impl Case<'_> {
@@ -80,9 +96,11 @@ impl Case<'_> {
         self.check_session(&mut findings);
         self.check_links(&mut findings);
         for problem in &self.evidence.problems {
-            let (cause, text) = describe(problem);
-            findings.add(self.severity_of(problem), cause, text);
+            let cause = Cause::of_problem(&problem.kind, &problem.reason);
+            let (name, text) = describe(problem, cause);
+            findings.explain(self.severity_of(problem), name, cause, text);
         }
+        self.check_notes(&mut findings);
         let bridge_problems = &self.evidence.bridge_problems;
         for text in bridge_problems {
             findings.add(Error, "bridge", text);
@@ -137,7 +155,7 @@ impl Case<'_> {
                 "{who} is banned. Every node refuses it.{}",
                 labelled("Reason", &ban.reason)
             );
-            findings.add(Error, "banned", text);
+            findings.explain(Error, "banned", Cause::Banned, text);
         }
         let disconnects = &self.evidence.disconnects;
         let unplanned = disconnects
@@ -151,7 +169,7 @@ impl Case<'_> {
                 failures.len(),
                 last.reason
             );
-            findings.add(Warning, "unstable", text);
+            findings.explain(Warning, "unstable", cause_of(last), text);
         }
         if let [last, earlier @ ..] = &takeovers[..] {
             let (severity, times) = if earlier.is_empty() {
@@ -163,7 +181,7 @@ impl Case<'_> {
                 "Its session was taken over {times}, which ended the connection from {}. Two devices may share this client id; a duplicate id keeps disconnecting both.",
                 last.ip
             );
-            findings.add(severity, "duplicate-id", text);
+            findings.explain(severity, "duplicate-id", Cause::DuplicateId, text);
         }
         let Some(last) = disconnects.first() else {
             return;
@@ -180,15 +198,27 @@ impl Case<'_> {
                 last.ip,
                 labelled("User", &last.username)
             );
-            findings.add(severity, "login-refused", text);
+            findings.explain(severity, "login-refused", cause_of(last), text);
         } else {
             let is_trouble = self.online().is_none() && !last.reason.starts_with(PLANNED);
             let text = format!("Last disconnect ({}).", last.reason);
-            findings.add(
-                if is_trouble { Warning } else { Info },
-                "disconnected",
-                text,
-            );
+            match is_trouble {
+                true => findings.explain(Warning, "disconnected", cause_of(last), text),
+                false => findings.add(Info, "disconnected", text),
+            }
+        }
+    }
+
+    fn check_notes(&self, findings: &mut Findings) {
+        for note in &self.evidence.notes {
+            let Some(cause) = Cause::named(&note.cause) else {
+                continue;
+            };
+            let of = cause.explanation();
+            let ((noun, verb), (_, period)) = (of.unit.words(), of.unit.period());
+            let (what, detail) = (counted(note.count, noun), labelled("Last", &note.detail));
+            let text = format!("{what}{verb}{period}: {}.{detail}", of.meaning);
+            findings.explain(Warning, of.name, cause, text);
         }
     }
 
@@ -230,22 +260,18 @@ impl Case<'_> {
         {
             return;
         }
-        let step = match (client.session_clean, client.protocol_version) {
-            (true, 5) => {
-                "It connects with Clean Start. Set that to false, and set a Session Expiry Interval"
-            }
-            (true, _) => "It connects with Clean Session. Set that to false",
-            (false, 5) => {
-                "Its session had expired, or was ended. Set a Session Expiry Interval that is longer than its absences, within maximum-session-expiry-interval"
-            }
-            (false, _) => {
-                "Its session had expired, or was ended. Keep maximum-session-expiry-interval longer than its absences"
-            }
+        let (cause, how) = match (client.session_clean, client.protocol_version) {
+            (true, 5) => (Cause::CleanStart, "It connects with Clean Start"),
+            (true, _) => (Cause::CleanStart, "It connects with Clean Session"),
+            (false, _) => (
+                Cause::SessionNotKept,
+                "Its session had expired, or was ended",
+            ),
         };
         let text = format!(
-            "Its session did not outlive its last connection, so it has missed what was published while it was away. {step}, and subscribe at QoS 1 or 2."
+            "Its session did not outlive its last connection, so it has missed what was published while it was away. {how}."
         );
-        findings.add(Warning, "session-not-kept", text);
+        findings.explain(Warning, "session-not-kept", cause, text);
     }
 
     fn severity_of(&self, problem: &Problem) -> Severity {
@@ -288,7 +314,7 @@ impl Case<'_> {
         // the topics are a sample, which may lack one that a filter evidently matches
         let is_proven = client.subscription_count == 1 && client.counters.sent_rate > 0.0;
         for (filter, topic) in self.near_misses.iter().filter(|_| !is_proven) {
-            findings.add(Warning, "mistyped-filter", format!("The filter {filter:?} may be mistyped: it matches no topic that was seen, but messages are published to {topic:?}."));
+            findings.explain(Warning, "mistyped-filter", Cause::MistypedFilter, format!("The filter {filter:?} may be mistyped: it matches no topic that was seen, but messages are published to {topic:?}."));
         }
         let has_drops = self.evidence.problems.iter().any(|problem| {
             problem.kind == "dropped"
@@ -319,7 +345,12 @@ impl Case<'_> {
                 } else {
                     "filters".to_owned()
                 };
-                findings.add(Warning, "nothing-matched", format!("No message has matched its {which} yet. Either nothing is published there, or a filter is mistyped: case, spaces and every slash count."));
+                // a command topic may be silent for months
+                findings.add(
+                    Info,
+                    "nothing-matched",
+                    format!("No message has matched its {which} yet."),
+                );
             }
             _ => {}
         }
@@ -333,7 +364,13 @@ fn check_backlog(client: &Client, findings: &mut Findings) {
     let (inflight, secs) = (client.inflight_count, client.counters.unacknowledged_secs);
     let waiting = format!("It has {}", counted(inflight, "unacknowledged message"));
     if inflight > 0 && secs >= STUCK_SECS {
-        findings.add(Error, "no-acknowledgements", format!("{waiting}, and has sent no acknowledgement for at least {secs} s. Check whether its message handler hangs."));
+        let text = format!("{waiting}, and has sent no acknowledgement for at least {secs} s.");
+        findings.explain(
+            Error,
+            "no-acknowledgements",
+            Cause::NoAcknowledgements,
+            text,
+        );
     } else if inflight >= MANY_IN_FLIGHT || inflight as u64 >= client.counters.messages_sent.max(1)
     {
         findings.add(Warning, "no-acknowledgements", format!("{waiting}."));
@@ -343,10 +380,15 @@ fn check_backlog(client: &Client, findings: &mut Findings) {
             "It reads slowly or not at all: its socket is full, and {} more bytes wait.",
             client.counters.unread_bytes
         );
-        findings.add(Warning, "slow-reader", text);
+        findings.explain(Warning, "slow-reader", Cause::SocketFull, text);
     }
     if client.queue > 0 {
-        findings.add(Warning, "backlog", format!("{} queued behind {inflight} in flight. The client reads or acknowledges more slowly than messages arrive.", counted(client.queue, "message")));
+        let (queued, meaning) = (
+            counted(client.queue, "message"),
+            Cause::Backlog.explanation().meaning,
+        );
+        let text = format!("{queued} queued behind {inflight} in flight: {meaning}.");
+        findings.explain(Warning, "backlog", Cause::Backlog, text);
     }
 }
 
@@ -372,33 +414,24 @@ fn check_overlap(client: &Client, findings: &mut Findings) {
     findings.add(severity, "overlapping-subscriptions", text);
 }
 
-fn describe(problem: &Problem) -> (&'static str, String) {
-    let (cause, why) = match problem.reason.as_str() {
-        "not-authorized" if problem.rule.is_empty() => ("denied", "not authorized"),
-        "not-authorized" => ("denied", "denied by its access rules"),
-        "queue-full-oldest" | "queue-full-new" | "queue-full-rejected" => (
-            "queue-full",
-            "its queue is full; see queue-messages, queue-bytes and queued-bytes",
-        ),
-        "out-buffer" | "writes-pending" => ("slow-reader", "it reads too slowly for QoS 0"),
-        "offline" => ("dropped", "QoS 0 is not queued for an offline client"),
-        "expired" => (
-            "dropped",
-            "expired before it could be sent; the Message Expiry Interval, or maximum-message-expiry-interval, is shorter than the wait",
-        ),
-        "too-large" => ("dropped", "larger than its Maximum Packet Size"),
-        "quota-exceeded" => (
-            "dropped",
-            "a queue, the store or another limit of the broker is full",
-        ),
-        other => ("dropped", other),
+fn cause_of(end: &Disconnect) -> Option<Cause> {
+    Cause::named(end.cause.as_deref()?)
+}
+
+/// The finding's released name, which is coarser than that of `cause`, and its text.
+fn describe(problem: &Problem, cause: Option<Cause>) -> (&'static str, String) {
+    let why = cause.map_or(&*problem.reason, |cause| cause.explanation().meaning);
+    let (name, noun, fate) = match (problem.kind.as_str(), cause) {
+        ("publish-refused", _) => ("publish-refused", "published message", "refused"),
+        ("subscription-refused", _) => ("subscription-refused", "subscription", "refused"),
+        (_, Some(Cause::ReadDenied)) => ("denied", "message", "for it dropped"),
+        (_, Some(Cause::QueueFull | Cause::QueueRejects)) => {
+            ("queue-full", "message", "for it dropped")
+        }
+        (_, Some(Cause::SlowReader)) => ("slow-reader", "message", "for it dropped"),
+        _ => ("dropped", "message", "for it dropped"),
     };
-    let (cause, noun, fate) = match problem.kind.as_str() {
-        "publish-refused" => ("publish-refused", "published message", "refused"),
-        "subscription-refused" => ("subscription-refused", "subscription", "refused"),
-        _ => (cause, "message", "for it dropped"),
-    };
-    let subject = match cause {
+    let subject = match name {
         "subscription-refused" => labelled("Last filter", &problem.topic),
         _ => labelled("Last topic", &problem.topic),
     };
@@ -406,7 +439,7 @@ fn describe(problem: &Problem) -> (&'static str, String) {
         counted(problem.count, noun),
         labelled("Rule", &problem.rule),
     );
-    (cause, format!("{what} {fate}: {why}.{subject}{rule}"))
+    (name, format!("{what} {fate}: {why}.{subject}{rule}"))
 }
 
 /// A further sentence, unless `text` is empty.

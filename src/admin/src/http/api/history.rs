@@ -17,6 +17,7 @@ use crate::http::history::{Reading, SPAN_SECS, Sample};
 use crate::http::login::Identity;
 use crate::http::permissions::Need;
 use crate::http::problems::{self, LOSS_SHOWN, NodeProblem};
+use crate::http::scoped::Named;
 use crate::http::sources::{Shared, Sources};
 
 pub(crate) const HISTORY: NodeRequest<HistoryRequest, NodeHistory> =
@@ -31,8 +32,9 @@ pub(super) async fn of_node(
     State(sources): Shared,
     caller: Option<Extension<Identity>>,
     Params(query): Params<HistoryQuery>,
+    Params(named): Params<Named>,
 ) -> Answer<NodeHistory> {
-    let request = HistoryRequest::new(query, caller.as_deref());
+    let request = HistoryRequest::new(query, caller.as_deref(), &named);
     Ok(Json(report(&sources, request).await?))
 }
 
@@ -51,8 +53,9 @@ pub(super) async fn of_cluster(
     caller: Option<Extension<Identity>>,
     Params(query): Params<HistoryQuery>,
     Params(only): Params<Only>,
+    Params(named): Params<Named>,
 ) -> Answer<Vec<Envelope>> {
-    let request = HistoryRequest::new(query, caller.as_deref());
+    let request = HistoryRequest::new(query, caller.as_deref(), &named);
     let Some(node) = only.node else {
         return HISTORY.envelopes(&sources, &request, "/stat/history").await;
     };
@@ -80,10 +83,12 @@ pub(crate) struct HistoryRequest {
 }
 
 impl HistoryRequest {
-    fn new(query: HistoryQuery, caller: Option<&Identity>) -> Self {
+    fn new(query: HistoryQuery, caller: Option<&Identity>, named: &Named) -> Self {
         Self {
             query,
-            names_clients: caller.is_none_or(|caller| Need::Read.check(caller).is_ok()),
+            // the longest queues may be those of another tenant
+            names_clients: named.tenant.is_none()
+                && caller.is_none_or(|caller| Need::Read.check(caller).is_ok()),
         }
     }
 }

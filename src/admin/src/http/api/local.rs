@@ -5,6 +5,7 @@
 
 pub(super) mod backup;
 pub(super) mod bans;
+pub(super) mod causes;
 pub(super) mod clients;
 pub(super) mod dead_letters;
 pub(super) mod evidence;

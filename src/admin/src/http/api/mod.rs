@@ -13,6 +13,7 @@ mod backup;
 mod bans;
 mod blacklist;
 mod bridges;
+mod causes;
 mod client;
 mod clients;
 pub(crate) mod comparison;
@@ -89,6 +90,7 @@ pub(super) fn routes() -> (OpenApiRouter<Arc<Sources>>, Permissions) {
         (routes!(blacklist::unban),                              Admin,      Api),
         (routes!(blacklist::cluster_ban),                        Admin,      Api),
         (routes!(blacklist::cluster_unban),                      Admin,      Api),
+        (routes!(causes::list),                                  Read,       Api),
         (routes!(client::diagnose),                              Read,       Api),
         (routes!(client::disconnect),                            Admin,      Api),
         (routes!(client::end_session),                           Admin,      Api),
@@ -171,6 +173,7 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &local::backup::BACKUP,
     &local::bans::CONFIRM_BAN,
     &local::bans::CONFIRM_BANS,
+    &local::causes::CAUSES,
     &local::clients::CLIENT,
     &local::clients::CLIENTS,
     &local::clients::CLIENTS_FROM,

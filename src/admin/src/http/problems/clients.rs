@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Whether clients get in, and whether their messages get through.
+//! Whether so many clients fail to get in, or so many messages to get through, that the node has a problem.
+//!
+//! `api/causes.rs` names the clients, and reports what is too little for a problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corqtt_shards::tenants::Quota;
-use corqtt_shards::{Attempts, Probe};
+use corqtt_shards::{Attempts, Cause, LastFailure, Probe, Unit};
 use tokio::time::timeout;
 
 use super::counted;
@@ -27,30 +29,6 @@ const PROBE_MAX: Duration = Duration::from_millis(700);
 const NEAR_LIMIT: u64 = 85;
 const TENANTS_SHOWN_MAX: usize = 5;
 
-/// Each reason for a drop, what it means, and whether it is a fault. The others are what MQTT or an operator has asked for.
-#[rustfmt::skip]
-const DROPS: [(&str, &str, bool); 20] = [
-    ("expired", "their expiry interval passed before delivery", false),
-    ("too-large", "they exceed the subscriber's Maximum Packet Size", true),
-    ("offline", "they have QoS 0 and the subscriber is not connected", false),
-    ("out-buffer", "they have QoS 0 and the subscriber reads too slowly", true),
-    ("writes-pending", "they have QoS 0 and the subscriber reads too slowly", true),
-    ("queue-full-oldest", "a session's queue was full", true),
-    ("queue-full-new", "a session's queue was full", true),
-    ("queue-full-rejected", "a session's queue was full", true),
-    ("memory-max", "the broker reached its memory limit", true),
-    ("session-ended", "a session ended with messages queued or in flight", false),
-    ("refused-by-client", "the subscriber answered with an error code", false),
-    ("store-full", "the store had no room; a publisher with QoS 1 or 2 is then refused", true),
-    ("lane-full", "the backlog to another shard or node was full", true),
-    ("not-authorized", "the subscriber's rules forbid it to read the topic", false),
-    ("outbox-full", "the outbox for the subscriber's node was full", true),
-    ("outbox-refused", "they came from an outbox, and the peer's queue or store was full", true),
-    ("node-removed", "they were in the outbox for a node that was removed", true),
-    ("purged", "an operator purged a queue", false),
-    ("stranded", "their session was replaced while its node was unreachable", true),
-    ("will-superseded", "they are wills that a later connection has made obsolete", false),
-];
 /// The limits at which a message or a subscription is lost.
 const LOSING_LIMITS: [&str; 7] = [
     "retained-messages",
@@ -104,7 +82,7 @@ impl Clients {
             let times = counted(*count, "time");
             to.warning(
                 LOSING_LIMITS.contains(&limit.as_str()),
-                &format!("it has refused a packet {times} in the last minute at the limit {limit}; the log names the clients"),
+                &format!("it has refused a packet {times} in the last minute at the limit {limit}; the notes on clients have the details"),
             );
         }
     }
@@ -113,15 +91,14 @@ impl Clients {
     fn report_messages(&self, to: &mut Report<'_>, is_tenant_full: bool) {
         let recent = &self.recent;
         for (reason, count) in &recent.dropped {
-            let known = DROPS.iter().find(|(name, ..)| name == reason);
-            let meaning = known.map_or(String::new(), |(_, meaning, _)| format!(": {meaning}"));
+            let Some(of) = Cause::of_drop(reason).map(Cause::explanation) else {
+                continue;
+            };
             let is_of_tenant = is_tenant_full && reason == "queue-full-rejected";
-            to.warning_or_note(
-                known.is_none_or(|(.., is_fault)| *is_fault) && !is_of_tenant,
-                &format!(
-                    "{} dropped in the last minute ({reason}){meaning}",
-                    counted(*count, "message")
-                ),
+            let (messages, meaning) = (counted(*count, "message"), of.meaning);
+            to.warning(
+                of.unit != Unit::Discards && !is_of_tenant,
+                &format!("{messages} dropped in the last minute ({reason}): {meaning}"),
             );
         }
         let refusals = [
@@ -135,9 +112,9 @@ impl Clients {
         for (by_reason, noun, total) in refusals {
             for (reason, &count) in by_reason {
                 let is_of_tenant = is_tenant_full && reason == "quota-exceeded";
-                to.warning_or_note(
+                to.warning(
                     count >= FAILURES_MIN && count * 10 > total && !is_of_tenant,
-                    &format!("{} refused in the last minute ({reason}); corqtt ctl clients --sort refused names the clients", counted(count, noun)),
+                    &format!("{} refused in the last minute ({reason}); the notes on clients have the details", counted(count, noun)),
                 );
             }
         }
@@ -151,14 +128,6 @@ impl Part for (&Clients, &Quotas) {
         to.about("", "clients");
         clients.report_limits(to);
         clients.report_messages(to, is_tenant_full);
-        let refused = clients.recent.refused;
-        to.note(
-            refused > 0,
-            &format!(
-                "{} refused in the last minute; corqtt ctl why CLIENT gives the cause",
-                counted(refused, "connection")
-            ),
-        );
         for (listener, attempts) in &clients.attempts {
             to.about(format!("the listener {listener}"), "clients");
             report_listener(attempts, to);
@@ -170,7 +139,7 @@ impl Part for (&Clients, &Quotas) {
 fn report_listener(of_shards: &[Attempts], to: &mut Report<'_>) {
     let sum = |count: fn(&Attempts) -> u64| of_shards.iter().map(count).sum::<u64>();
     let last =
-        |field: fn(&Attempts) -> &Option<(u64, String)>| of_shards.iter().flat_map(field).min();
+        |field: fn(&Attempts) -> &Option<LastFailure>| of_shards.iter().flat_map(field).min();
     let denied_clients: BTreeSet<_> = of_shards
         .iter()
         .flat_map(|shard| &shard.denied_clients)
@@ -182,11 +151,17 @@ fn report_listener(of_shards: &[Attempts], to: &mut Report<'_>) {
     } else {
         0
     };
-    let cause = match denied > failed {
+    let last = match denied > failed {
         true => last(|shard| &shard.last_denial),
         false => last(|shard| &shard.last_failure),
     };
-    let Some((failed_ms_ago, cause)) = cause else {
+    let Some(LastFailure {
+        ms_ago: failed_ms_ago,
+        cause,
+        reason,
+        ..
+    }) = last
+    else {
         return;
     };
     let accepted_ms_ago = of_shards
@@ -195,14 +170,11 @@ fn report_listener(of_shards: &[Attempts], to: &mut Report<'_>) {
         .min();
     let has_recovered = *failed_ms_ago >= RECOVERED_AFTER_MS
         && accepted_ms_ago.is_some_and(|ago| ago < *failed_ms_ago);
-    let step = match denied > failed {
-        true => "check the users with corqtt ctl users, and a client with corqtt ctl why",
-        false => "check that listener's settings and certificate; the log names each caller",
-    };
+    let step = cause.explanation().next_step;
     let (lost, all) = (failed + denied, failed + denied + accepted);
     to.error(
         lost >= FAILURES_MIN && lost > accepted && !has_recovered,
-        &format!("has failed {lost} of its last {all} connections ({cause}); {step}"),
+        &format!("has failed {lost} of its last {all} connections ({reason}); {step}"),
     );
 }
 

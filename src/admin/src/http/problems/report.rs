@@ -7,10 +7,14 @@ use std::time::Duration;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::ago;
 use crate::http::losses::Losses;
 
 /// A loss counts as a problem for this long.
 pub(crate) const LOSS_SHOWN: Duration = Duration::from_secs(60);
+
+/// After that, it stays as a note until this time has passed.
+const LOSS_NOTED: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct NodeProblem {
@@ -90,9 +94,18 @@ impl<'a> Report<'a> {
         self.add(if is_fault { "warning" } else { "note" }, true, text);
     }
 
-    /// Warns while a counter has risen lately.
+    /// Warns while a counter has risen lately, and then keeps a note for a day.
     pub(super) fn loss(&mut self, count: u64, text: &str) {
-        self.warning(self.has_risen(count, text), text);
+        match (count > 0).then(|| self.unchanged_for(count, text)) {
+            Some(age) if age < LOSS_SHOWN => self.warning(true, text),
+            Some(age) if age < LOSS_NOTED => {
+                self.note(
+                    true,
+                    &format!("{text}; that last happened {}", ago(age.as_secs())),
+                );
+            }
+            _ => {}
+        }
     }
 
     /// Whether the subject's counter `name` has risen lately.

@@ -146,6 +146,9 @@ pub(crate) struct Disconnect {
     pub(crate) username: String,
     pub(crate) ip: String,
     pub(crate) reason: String,
+    /// As in `/api/v1/causes`. Only in a diagnosis, and not for a planned end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cause: Option<String>,
     /// RFC 3339.
     pub(crate) at: String,
     node: String,
@@ -162,6 +165,7 @@ impl Disconnect {
             username: ended.username.to_string(),
             ip: ended.remote.clone(),
             reason: ended.reason.clone(),
+            cause: None,
             at: rfc3339(ended.at_ms),
             node: node.to_owned(),
         }

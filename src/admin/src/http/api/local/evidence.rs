@@ -2,15 +2,24 @@
 //! What this node knows about one client id.
 
 use corqtt_cluster::Proposer;
-use corqtt_shards::Probe;
+use corqtt_shards::{Cause, Probe};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::causes;
 use super::clients::{self, Client, Disconnect, rfc3339};
 use super::membership::own_name;
 use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
+
+/// The causes that neither a client's problems nor its disconnects show.
+const NOTED: [Cause; 4] = [
+    Cause::WillDenied,
+    Cause::PublishRate,
+    Cause::ReconnectLoop,
+    Cause::SessionEnded,
+];
 
 pub(crate) const EVIDENCE: NodeRequest<String, Evidence> =
     NodeRequest::quick("Evidence", |sources, id| Box::pin(collect(sources, id)));
@@ -20,6 +29,9 @@ pub(crate) struct Evidence {
     pub(crate) client: Option<Client>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) disconnects: Vec<Disconnect>,
+    /// What else `/api/v1/causes` knows of the client.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) notes: Vec<ClientNote>,
     /// What is wrong with the bridge or sink that has this session or name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) bridge_problems: Vec<String>,
@@ -33,6 +45,13 @@ impl Evidence {
     pub(crate) fn was_admitted(&self) -> bool {
         self.client.is_some() || self.disconnects.iter().any(|end| !end.is_denial())
     }
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ClientNote {
+    pub(crate) cause: String,
+    pub(crate) count: u64,
+    pub(crate) detail: String,
 }
 
 /// Two nodes that run, of which the first does not reach the second directly.
@@ -82,13 +101,15 @@ async fn collect(sources: &Sources, id: &str) -> Result<Evidence, Failure> {
         peer: link.peer,
         relay: link.relay,
     }));
-    let probe = |to| Probe::History(sources.scope.id(id), to);
-    for (problems, disconnects) in sources.shards.ask_each(probe).await? {
-        let disconnects = disconnects
-            .iter()
-            .map(|disconnect| Disconnect::new(disconnect, &node));
-        evidence.disconnects.extend(disconnects);
-        let problems = problems.into_iter().map(|problem| Problem {
+    evidence.notes = notes_of(sources, id).await?;
+    let probe = |to| Probe::ExplainedHistory(sources.scope.id(id), to);
+    for history in sources.shards.ask_each(probe).await? {
+        for (ended, cause) in history.disconnects {
+            let mut disconnect = Disconnect::new(&ended, &node);
+            disconnect.cause = cause.map(|cause| cause.explanation().name.to_owned());
+            evidence.disconnects.push(disconnect);
+        }
+        let problems = history.problems.into_iter().map(|problem| Problem {
             kind: problem.kind.name().into(),
             reason: problem.reason.into(),
             count: problem.count,
@@ -100,4 +121,21 @@ async fn collect(sources: &Sources, id: &str) -> Result<Evidence, Failure> {
         evidence.problems.extend(problems);
     }
     Ok(evidence)
+}
+
+async fn notes_of(sources: &Sources, id: &str) -> Result<Vec<ClientNote>, Failure> {
+    let mut tallies = causes::collect(sources).await?.tallies;
+    let tenant = sources.scope.tenant().unwrap_or_default();
+    let note = |cause: Cause| {
+        let explanation = cause.explanation();
+        let mut clients = tallies.remove(explanation.name)?.clients.into_iter();
+        let client = clients.find(|client| client.id == id && client.tenant == tenant)?;
+        let is_reached = explanation.threshold.is_reached(client.count, client.count);
+        is_reached.then(|| ClientNote {
+            cause: explanation.name.to_owned(),
+            count: client.count,
+            detail: client.detail,
+        })
+    };
+    Ok(NOTED.into_iter().filter_map(note).collect())
 }

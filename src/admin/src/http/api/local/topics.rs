@@ -134,11 +134,15 @@ fn fit(filter: &str, topic: &str) -> Option<Fit> {
 }
 
 /// Levels that differ in a digit or only in their last letter, such as `pump-7` and `pump-8`, name different things. So
-/// do short ones, such as `get` and `set`.
+/// do short ones, such as `get` and `set`, and serial numbers that differ in a letter, such as `a4cf12` and `a4df12`.
 fn is_typo(a: &str, b: &str) -> bool {
     let [digits_a, digits_b] = [a, b].map(|level| level.bytes().filter(u8::is_ascii_digit));
     let [stem_a, stem_b] = [a, b].map(|level| &level.as_bytes()[..level.len() - 1]);
+    let is_serial = a.bytes().any(|byte| byte.is_ascii_digit())
+        && a.len() == b.len()
+        && a.bytes().zip(b.bytes()).filter(|(a, b)| a != b).count() == 1;
     a.len().max(b.len()) >= 4
+        && !is_serial
         && a.len().abs_diff(b.len()) <= 1
         && digits_a.eq(digits_b)
         && stem_a != stem_b
@@ -230,6 +234,7 @@ mod tests {
         }
         for filter in [
             "plant/pump-8/#",
+            "plant/bump-7/#",
             "plant/+/valve-b",
             "plant/+/status",
             "palnt/pupm-7/#",

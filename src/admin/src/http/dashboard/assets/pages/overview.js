@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Is the broker healthy? Shows the cluster by node, a node by shard, or one shard.
 
-import { context } from '../lib/api.js';
+import { context, explain, get } from '../lib/api.js';
 import { Chart } from '../lib/chart.js';
 import { find, h, render } from '../lib/dom.js';
 import { bytes, count, duration, latency, plural, rate, short, sum } from '../lib/format.js';
@@ -9,7 +9,7 @@ import { field, parameter, setParameters } from '../lib/forms.js';
 import { Histories, SPAN_SECONDS } from '../lib/history.js';
 import { Poller } from '../lib/poll.js';
 import { fillTable } from '../lib/table.js';
-import { finding, findingList, link, muted, prose, status } from '../lib/widgets.js';
+import { finding, findingList, lines, link, muted, prose, status } from '../lib/widgets.js';
 
 /** @typedef {import('../lib/history.js').Load} Load */
 /** @typedef {import('../lib/history.js').Sample} Sample */
@@ -170,9 +170,40 @@ function nodeFindings({ name, error, latest }) {
   return own.map((problem) => finding(toneOf(problem), label(), ': ', prose(`${problem.text}.`)));
 }
 
+/** @typedef {{id: string, tenant: string, text: string}} Example */
+/** @typedef {{text: string, nodes: string[], examples: Example[]}} CauseNote */
+
+/** The nodes compare filters with topics for each answer, so the causes are fetched less often than the charts. */
+const CAUSES_PERIOD_MS = 10_000;
+/** @type {import('../lib/widgets.js').Finding[]} */
+let clientNotes = [];
+let causesAskedMs = 0;
+
+/** @param {CauseNote} note */
+function causeFinding({ text, nodes, examples }) {
+  const where = nodes.length > 0 ? ` (${nodes.join(', ')})` : '';
+  const clients = examples.map(({ id, tenant, text: words }) => (id ? link('clients', { id, tenant }, prose(words)) : prose(words)));
+  return finding('idle', prose(`${text}${where}.`), lines(...clients));
+}
+
+/** @param {AbortSignal} signal */
+async function updateCauses(signal) {
+  if (Date.now() < causesAskedMs + CAUSES_PERIOD_MS) return;
+  try {
+    /** @type {{items: CauseNote[], missing_nodes: string[]}} */
+    const { items, missing_nodes: missing } = await get('/api/v1/causes', {}, signal);
+    clientNotes = items.map(causeFinding);
+    if (missing.length > 0) clientNotes.push(finding('idle', `The notes on clients lack those of ${missing.join(', ')}.`));
+  } catch (error) {
+    if (signal.aborted) throw error;
+    clientNotes = [finding('idle', `The notes on clients are not available: ${explain(error)}`)];
+  }
+  causesAskedMs = Date.now();
+}
+
 function showHealth() {
   const { nodes } = histories;
-  const findings = [...nodes.flatMap(nodeFindings), ...subjectFindings()];
+  const findings = [...nodes.flatMap(nodeFindings), ...subjectFindings(), ...clientNotes];
   if (findings.every(({ tone }) => tone === 'idle')) {
     const only = nodes.length === 1 ? nodes[0].latest : undefined;
     const detail = only ? `Version ${only.version}, up for ${duration(only.uptime)}.` : `All ${nodes.length} nodes answer.`;
@@ -258,7 +289,7 @@ range.onchange = () => {
 };
 showScope();
 new Poller(find('#overview'), 2000, async (signal) => {
-  await histories.update(signal);
+  await Promise.all([histories.update(signal), updateCauses(signal)]);
   showHealth();
   draw();
 });

@@ -1,0 +1,461 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The one list of causes for refused, dropped and unstable clients. `corqtt ctl status` and `corqtt ctl why` take their
+//! texts from it, and docs/troubleshooting.md lists its names.
+
+use corqtt_codec::ReasonCode;
+
+use crate::limited::Limited;
+use crate::mqtt::problems::ProblemKind;
+
+const FIVE_MINUTES_MS: u64 = 300_000;
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+/// What the count of a cause counts.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Unit {
+    /// Connections that ended before their CONNACK.
+    Refusals,
+    /// Connections that ended after it.
+    Disconnects,
+    Publishes,
+    Subscriptions,
+    Wills,
+    /// Times that the broker stopped reading from a publisher.
+    Pauses,
+    /// Messages that were dropped although their publisher may have got an acknowledgement.
+    Losses,
+    /// Messages that were dropped at a limit, and had QoS 0 or were refused.
+    Drops,
+    /// Messages that were dropped because MQTT or a rule asks for it.
+    Discards,
+    /// Messages that wait now.
+    Waiting,
+    /// Clients that are in some state now.
+    Clients,
+}
+
+impl Unit {
+    /// For how long an event counts, and that time in words. A state has no words.
+    #[must_use]
+    pub const fn period(self) -> (u64, &'static str) {
+        match self {
+            Self::Losses => (DAY_MS, " in the last day"),
+            // the sweep replaces a state, and may take minutes for a million sessions
+            Self::Waiting | Self::Clients => (DAY_MS, ""),
+            _ => (FIVE_MINUTES_MS, " in the last five minutes"),
+        }
+    }
+
+    /// The noun and the verb behind a count.
+    #[must_use]
+    pub const fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Refusals => ("connection", " refused"),
+            Self::Disconnects => ("connection", " ended"),
+            Self::Publishes => ("published message", " refused"),
+            Self::Subscriptions => ("subscription", " refused"),
+            Self::Wills => ("will", " refused"),
+            Self::Pauses => ("pause", " of a publisher"),
+            Self::Losses => ("message", " lost"),
+            Self::Drops | Self::Discards => ("message", " dropped"),
+            Self::Waiting => ("message", " waiting"),
+            Self::Clients => ("client", ""),
+        }
+    }
+}
+
+/// From when on a cause is reported. A healthy fleet stays below it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Threshold {
+    /// Neither a scanner nor a poor network causes it.
+    Once,
+    /// It is more than somebody's attempt by hand: three times for one client, or five times in all.
+    Repeated,
+    /// A large fleet always has some of it, so it must happen this often to one client or address.
+    PerClient(u64),
+}
+
+impl Threshold {
+    /// Whether a client with `count` is named, when all clients together have `total`.
+    #[must_use]
+    pub const fn is_reached(self, count: u64, total: u64) -> bool {
+        match self {
+            Self::Once => total > 0,
+            Self::Repeated => count >= 3 || total >= 5,
+            Self::PerClient(minimum) => count >= minimum,
+        }
+    }
+}
+
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Explanation {
+    /// For programs.
+    pub name: &'static str,
+    pub unit: Unit,
+    pub threshold: Threshold,
+    pub meaning: &'static str,
+    pub next_step: &'static str,
+}
+
+macro_rules! causes {
+    ($($cause:ident $name:literal, $unit:ident, $threshold:expr, $meaning:literal, $next_step:literal;)*) => {
+        /// In the order in which operators are told.
+        #[doc(hidden)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[non_exhaustive]
+        pub enum Cause {
+            $($cause,)*
+        }
+
+        impl Cause {
+            pub const ALL: &[Self] = &[$(Self::$cause,)*];
+
+            #[must_use]
+            pub const fn explanation(self) -> &'static Explanation {
+                use Threshold::{Once, PerClient, Repeated};
+                match self {
+                    $(Self::$cause => &Explanation {
+                        name: $name,
+                        unit: Unit::$unit,
+                        threshold: $threshold,
+                        meaning: $meaning,
+                        next_step: $next_step,
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+causes! {
+    QueueFull "queue-full", Losses, Once,
+        "the subscriber's queue is full",
+        "bring the subscriber back or speed it up, or raise queue-messages, queue-bytes or queued-bytes";
+    MemoryFull "memory-full", Losses, Once,
+        "the broker reached its memory limit",
+        "raise memory-max, or find the longest queues with corqtt ctl clients --sort queue";
+    TooLargeForSubscriber "too-large-for-subscriber", Losses, Once,
+        "larger than the subscriber's Maximum Packet Size",
+        "raise the subscriber's Maximum Packet Size, or send smaller messages";
+    OutboxFull "outbox-full", Losses, Once,
+        "the outbox for the subscriber's node was full",
+        "bring that node back or remove it, as corqtt ctl nodes shows, or raise cluster.outbox-bytes";
+    OutboxRefused "outbox-refused", Losses, Once,
+        "they came from an outbox, and the peer's queue or store was full",
+        "check the disks, and find the longest queues with corqtt ctl clients --sort queue";
+    NodeRemoved "node-removed", Losses, Once,
+        "they were in the outbox for a node that was removed",
+        "have their publishers send them again if they matter";
+    Stranded "stranded", Losses, Once,
+        "their session was replaced while its node was unreachable",
+        "check the network between the nodes, and have their publishers send them again if they matter";
+    GroupDeserted "group-deserted", Losses, Once,
+        "a shared group had no member left",
+        "declare the group in mqtt.shared.declared, which keeps its backlog";
+
+    MqttOnTls "mqtt-on-tls-port", Refusals, Once,
+        "the client speaks MQTT without TLS, and the listener needs TLS",
+        "turn TLS on in the client, or give it the port of a plain listener";
+    TlsOnPlain "tls-on-plain-port", Refusals, PerClient(3),
+        "the client speaks TLS, and the listener does not",
+        "give the client the port of a TLS listener, or turn its TLS off";
+    HttpOnMqtt "http-on-mqtt-port", Refusals, PerClient(3),
+        "the client speaks HTTP or WebSocket, and the listener does not",
+        "give the client the port of a WebSocket listener, or change its URL from ws:// or wss:// to mqtt:// or mqtts://";
+    NotMqtt "not-mqtt", Refusals, PerClient(3),
+        "the client does not begin with a valid CONNECT or TLS handshake",
+        "check the client's port and protocol, or block a scanner at the firewall";
+    CaUnknown "ca-not-trusted", Refusals, Once,
+        "the client does not trust the CA of the listener's certificate",
+        "give the client that CA, and put any intermediate certificates into the listener's certificate file";
+    CertificateRejected "certificate-rejected", Refusals, Once,
+        "the client rejects the listener's certificate, usually because it expects another host name",
+        "connect by a name that the certificate has, or issue one with that name; also check the client's CA and clock";
+    CertificateOutOfDate "certificate-out-of-date", Refusals, Once,
+        "by the client's clock, the listener's certificate has expired or is not valid yet",
+        "set the client's clock, or renew the certificate";
+    CertificateMissing "client-certificate-missing", Refusals, PerClient(3),
+        "the listener needs a client certificate, and the client shows none",
+        "give the client its certificate and key";
+    CertificateInvalid "client-certificate-invalid", Refusals, Once,
+        "the client's certificate is expired, revoked, from another CA or otherwise unusable",
+        "issue the client a new certificate from the CA that the listener trusts";
+    TlsFailed "tls-failed", Refusals, PerClient(3),
+        "the TLS handshake fails",
+        "check that the client offers TLS 1.2 or 1.3 with ECDHE and an AEAD cipher, and names a valid host";
+    ProxyUnexpected "proxy-header-unexpected", Refusals, Once,
+        "the connection begins with a PROXY protocol header that the listener does not expect",
+        "add the load balancer's address to the listener's proxy-protocol-from";
+    ProxyInvalid "proxy-header-invalid", Refusals, PerClient(3),
+        "the listener expects a PROXY protocol header from this address, and gets no valid one",
+        "have the load balancer send it, or take the address out of proxy-protocol-from";
+    WebSocketFailed "websocket-failed", Refusals, PerClient(3),
+        "the WebSocket handshake fails",
+        "have the client use WebSocket with the subprotocol mqtt, and check the reverse proxy and allowed-origins";
+    ConnectTimeout "connect-timeout", Refusals, PerClient(3),
+        "the handshake and CONNECT take longer than connect-timeout",
+        "check the client's network, port and protocol, or raise mqtt.limits.connect-timeout";
+    ConnectionLimit "connection-limit", Refusals, Once,
+        "a limit on connections is reached",
+        "raise that limit, or find who uses it up with corqtt ctl clients";
+    LoginRefused "login-refused", Refusals, Repeated,
+        "the login is wrong or missing",
+        "correct the client's user name and password, or check the user with corqtt ctl users";
+    TokenRefused "token-refused", Refusals, Repeated,
+        "the token is not accepted",
+        "have the client fetch a new token before it connects, and compare its claims with the auth source's settings";
+    LoginUnchecked "login-unchecked", Refusals, Repeated,
+        "the auth source fails or is overloaded",
+        "check the database or service that holds the logins; the log names it";
+    IdOfOtherUser "client-id-of-other-user", Refusals, Once,
+        "the client id belongs to another user's session",
+        "give the client its own id, or end that session with corqtt ctl kick CLIENT --end-session";
+    IdInvalid "client-id-invalid", Refusals, Once,
+        "the client id is empty, reserved or too long",
+        "give the client another id";
+    WillForbidden "will-forbidden", Refusals, Once,
+        "the client may not publish to the topic of its will",
+        "correct the will's topic, or allow it with corqtt ctl users acl";
+    Banned "banned", Refusals, Once,
+        "the client's id, user or address is banned",
+        "corqtt ctl ban lists the bans, and --lift ends one";
+    TenantUnknown "tenant-mismatch", Refusals, Once,
+        "the login names no tenant, an unknown one, or not that of the listener",
+        "compare the user's tenant with corqtt ctl tenants, and check the client's port";
+    TenantSuspended "tenant-suspended", Refusals, Once,
+        "the client's tenant is suspended",
+        "corqtt ctl tenants resume ends that";
+    TenantFull "tenant-full", Refusals, Once,
+        "the client's tenant is at its quota of connections or sessions",
+        "raise the quota with corqtt ctl tenants set, or end abandoned sessions";
+    Unavailable "server-unavailable", Refusals, PerClient(10),
+        "the node cannot serve the client now",
+        "check the nodes and their stores with corqtt ctl nodes";
+
+    DuplicateId "duplicate-id", Disconnects, PerClient(3),
+        "another connection keeps taking the client id over",
+        "give each device and each process its own client id";
+    PacketTooLarge "packet-too-large", Disconnects, Once,
+        "the client sends a packet above maximum-packet-size",
+        "send smaller messages, or raise mqtt.options.capabilities.maximum-packet-size";
+    ProtocolError "protocol-error", Disconnects, Once,
+        "the client breaks the protocol, for example with a wildcard in a topic or a misplaced one in a filter",
+        "corqtt ctl trace CLIENT shows the packet that the client must not send";
+    Unsupported "not-supported", Disconnects, Once,
+        "the client uses a version or feature that the broker's settings rule out",
+        "change the client, or that setting";
+    ClientLimit "client-limit", Disconnects, Once,
+        "the client exceeds a limit, or sends a message for which there is no room",
+        "have the client keep to that limit, or raise it";
+    AccessEnded "access-ended", Disconnects, PerClient(3),
+        "the client's token has expired, or its login was withdrawn",
+        "give its tokens a longer life, or check the user with corqtt ctl users";
+    KeepAliveTimeout "keep-alive-timeout", Disconnects, PerClient(3),
+        "the client keeps missing its keep-alive",
+        "check that its network loop runs and that no handler blocks it, or give it a longer keep-alive";
+    ConnectionLost "connection-lost", Disconnects, PerClient(5),
+        "the client's connection keeps breaking",
+        "check whether the client crashes, and the network and the idle timeouts on its way";
+    ReconnectLoop "reconnect-loop", Disconnects, PerClient(15),
+        "the client connects and disconnects again and again",
+        "have it keep one connection open, instead of opening one for each message";
+    SessionNotKept "session-not-kept", Disconnects, Once,
+        "the subscriber asks to resume its session, but sets no Session Expiry Interval, so nothing is kept while it is away",
+        "set a Session Expiry Interval that is longer than its absences, within maximum-session-expiry-interval";
+    CleanStart "clean-start", Disconnects, PerClient(3),
+        "the subscriber comes and goes with a clean session, so it misses what is published while it is away",
+        "turn Clean Session or Clean Start off, and in MQTT 5 set a Session Expiry Interval";
+
+    PublishDenied "publish-denied", Publishes, Once,
+        "denied by its access rules",
+        "correct the topic, or allow it with corqtt ctl users acl";
+    PublishOverQuota "publish-over-quota", Publishes, Once,
+        "a queue, the store, a tenant's quota or another limit of the broker is full",
+        "check corqtt ctl clients --sort queue, corqtt ctl tenants and the limits on retained messages";
+    PublishInvalid "publish-invalid", Publishes, Once,
+        "the topic is not valid for the client, or a hook refuses the message",
+        "corqtt ctl trace CLIENT shows the message";
+    RetainedLimit "retained-limit", Publishes, Once,
+        "there is no room for another retained message",
+        "raise that limit, or delete old messages with corqtt ctl retained";
+    SubscriptionDenied "subscription-denied", Subscriptions, Once,
+        "denied by its access rules",
+        "narrow the filter, or allow it with corqtt ctl users acl; then subscribe again";
+    SubscriptionOverQuota "subscription-over-quota", Subscriptions, Once,
+        "the client or its tenant has too many subscriptions, or memory is full",
+        "use fewer filters with wildcards, or raise mqtt.limits.subscriptions, the tenant's quota or memory-max";
+    SubscriptionInvalid "subscription-invalid", Subscriptions, Once,
+        "the filter is not valid, has too many levels, or uses a feature that is turned off",
+        "correct the filter";
+    WillDenied "will-denied", Wills, Once,
+        "the will was due, and a rule or a hook forbade it",
+        "correct the will's topic, or allow it with corqtt ctl users acl";
+    PublishRate "publish-rate", Pauses, Once,
+        "the client publishes faster than publish-rate, so its messages are late",
+        "slow the client down, or raise mqtt.limits.publish-rate";
+
+    QueueRejects "queue-rejects", Drops, Once,
+        "the subscriber's queue or its tenant's queued_bytes is full, so publishers are refused",
+        "bring the subscriber back or speed it up, or raise queue-messages, queue-bytes or the quota";
+    SlowReader "slow-reader", Drops, Once,
+        "the subscriber reads too slowly for QoS 0",
+        "have the subscriber read faster or narrow its filters, or use QoS 1";
+    StoreFull "store-full", Drops, Once,
+        "the store had no room; a publisher with QoS 1 or 2 is then refused",
+        "free disk space or raise store-bytes, and find the longest queues with corqtt ctl clients --sort queue";
+    LaneFull "lane-full", Drops, Once,
+        "the backlog to another shard or node was full",
+        "check the nodes with corqtt ctl nodes, and find the busiest publishers with corqtt ctl top";
+    ReadDenied "read-denied", Discards, Once,
+        "denied by its access rules",
+        "narrow the subscriber's filter, or let it read the topic with corqtt ctl users acl";
+    Expired "expired", Discards, Once,
+        "expired before it could be sent",
+        "bring the subscriber back sooner, or raise the Message Expiry Interval or maximum-message-expiry-interval";
+    SessionEnded "session-ended", Discards, Once,
+        "the session expired, or was ended by a Clean Start or an operator, while messages were queued",
+        "if the client needs them, turn Clean Start off, and make its Session Expiry Interval longer than its absences";
+    OfflineQos0 "offline-qos-0", Discards, Repeated,
+        "QoS 0 is not queued for an offline client",
+        "if the client needs them, publish and subscribe at QoS 1 or 2";
+    RefusedBySubscriber "refused-by-subscriber", Discards, Once,
+        "the subscriber answered with an error code",
+        "see the subscriber's own log; corqtt ctl trace CLIENT shows the code";
+
+    NoAcknowledgements "no-acknowledgements", Waiting, Once,
+        "the subscriber is connected, and acknowledges nothing",
+        "check whether its message handler hangs, or forgets to acknowledge";
+    Backlog "backlog", Waiting, Once,
+        "the subscriber reads or acknowledges more slowly than messages arrive",
+        "speed it up, or spread its work over a shared subscription";
+    OfflineQueues "offline-queues", Waiting, Once,
+        "the sessions are offline, and may be abandoned, as when a device takes a new client id at each start",
+        "give each device a fixed id, and end the sessions that will not return with corqtt ctl sessions prune --offline-for 7d";
+    SocketFull "socket-full", Clients, Once,
+        "the subscriber reads slowly or not at all, and its socket is full",
+        "check whether its message handler hangs, and its network";
+    MistypedFilter "mistyped-filter", Clients, Once,
+        "the subscriber has got nothing, and its filter nearly matches a topic that is published",
+        "correct the filter or the publisher's topic; case, spaces and every slash count";
+}
+
+impl Cause {
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        let mut all = Self::ALL.iter().copied();
+        all.find(|cause| cause.explanation().name == name)
+    }
+
+    /// `reason` is a label of the metric of dropped messages. `None`: an operator or MQTT has made the message needless.
+    #[must_use]
+    pub fn of_drop(reason: &str) -> Option<Self> {
+        Some(match reason {
+            "offline" => Self::OfflineQos0,
+            "queue-full-oldest" | "queue-full-new" => Self::QueueFull,
+            "queue-full-rejected" => Self::QueueRejects,
+            "out-buffer" | "writes-pending" => Self::SlowReader,
+            "not-authorized" => Self::ReadDenied,
+            "expired" => Self::Expired,
+            "too-large" => Self::TooLargeForSubscriber,
+            "memory-max" => Self::MemoryFull,
+            "session-ended" => Self::SessionEnded,
+            "refused-by-client" => Self::RefusedBySubscriber,
+            "store-full" => Self::StoreFull,
+            "lane-full" => Self::LaneFull,
+            "outbox-full" => Self::OutboxFull,
+            "outbox-refused" => Self::OutboxRefused,
+            "node-removed" => Self::NodeRemoved,
+            "stranded" => Self::Stranded,
+            _ => return None,
+        })
+    }
+
+    /// `kind` is the name of a [`ProblemKind`].
+    #[must_use]
+    pub fn of_problem(kind: &str, reason: &str) -> Option<Self> {
+        let [denied, over_quota, invalid] = if kind == ProblemKind::PublishRefused.name() {
+            [
+                Self::PublishDenied,
+                Self::PublishOverQuota,
+                Self::PublishInvalid,
+            ]
+        } else if kind == ProblemKind::SubscriptionRefused.name() {
+            [
+                Self::SubscriptionDenied,
+                Self::SubscriptionOverQuota,
+                Self::SubscriptionInvalid,
+            ]
+        } else {
+            return Self::of_drop(reason);
+        };
+        Some(if reason == ReasonCode::NOT_AUTHORIZED.name() {
+            denied
+        } else if reason == ReasonCode::QUOTA_EXCEEDED.name() {
+            over_quota
+        } else {
+            invalid
+        })
+    }
+
+    /// `None`: the limit is the state of the node, which reports it as a problem of its own, or it only paces publishers.
+    #[must_use]
+    pub const fn of_limit(limit: Limited) -> Option<Self> {
+        use Limited as L;
+        Some(match limit {
+            L::Connections
+            | L::ListenerConnections
+            | L::ConnectionsPerIp
+            | L::ConnectRate
+            | L::Descriptors
+            | L::MemoryConnections => Self::ConnectionLimit,
+            L::ConnectTimeout => Self::ConnectTimeout,
+            L::MemoryReads
+            | L::MemoryWrites
+            | L::MemoryReceived
+            | L::TopicLevels
+            | L::AliasBytes
+            | L::ReceiveMaximum => Self::ClientLimit,
+            L::MemoryRetained | L::RetainedMessages | L::RetainedBytes => Self::RetainedLimit,
+            L::MemorySubscriptions | L::Subscriptions => Self::SubscriptionOverQuota,
+            L::PublishRate => Self::PublishRate,
+            L::PacketSize => Self::PacketTooLarge,
+            L::ClusterBehind => Self::Unavailable,
+            L::MemoryMax
+            | L::Lease
+            | L::LeasePublish
+            | L::LeaseSubscribe
+            | L::PeerBehind
+            | L::StoreBehind => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observe::metrics::Metrics;
+
+    #[test]
+    fn each_reason_for_a_drop_has_a_cause_unless_the_message_was_needless() {
+        let metrics = Metrics::default();
+        let reasons = metrics.dropped().map(|(reason, _)| reason);
+        let without = reasons.filter(|reason| Cause::of_drop(reason).is_none());
+        assert_eq!(Vec::from_iter(without), ["will-superseded", "purged"]);
+    }
+
+    #[test]
+    fn each_cause_has_its_own_name_which_the_manual_lists() {
+        let manual = include_str!("../../../docs/troubleshooting.md");
+        for cause in Cause::ALL {
+            let name = cause.explanation().name;
+            assert_eq!(Cause::named(name), Some(*cause));
+            assert!(manual.contains(&format!("`{name}`")), "{name}");
+        }
+    }
+}

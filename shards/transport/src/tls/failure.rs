@@ -1,0 +1,58 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells the common mistakes behind a failed handshake apart.
+
+use rustls::{AlertDescription, Error};
+
+use super::TlsError;
+
+pub(super) const SPEAKS_PROXY: &str =
+    "it begins with a PROXY protocol header, and its address is not in proxy-protocol-from";
+pub(super) const SPEAKS_MQTT: &str =
+    "it speaks MQTT without TLS, and this listener needs TLS: is this the right port?";
+
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HandshakeFailure {
+    PlainMqtt,
+    ProxyHeader,
+    NotTls,
+    /// The client does not know the CA of the listener's certificate.
+    CaUnknown,
+    /// The client rejects the listener's certificate. TLS has no alert for a wrong host name, so that is among these.
+    Rejected,
+    /// The client finds that the listener's certificate is expired or not valid yet.
+    OutOfDate,
+    NoClientCertificate,
+    BadClientCertificate,
+}
+
+impl TlsError {
+    /// `None` for any other error, such as no cipher suite in common.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn handshake_failure(&self) -> Option<HandshakeFailure> {
+        let Self::Rustls(error) = self else {
+            return None;
+        };
+        Some(match error {
+            Error::General(text) if text == SPEAKS_MQTT => HandshakeFailure::PlainMqtt,
+            Error::General(text) if text == SPEAKS_PROXY => HandshakeFailure::ProxyHeader,
+            Error::InvalidMessage(_) => HandshakeFailure::NotTls,
+            Error::AlertReceived(AlertDescription::UnknownCA) => HandshakeFailure::CaUnknown,
+            Error::AlertReceived(AlertDescription::CertificateExpired) => {
+                HandshakeFailure::OutOfDate
+            }
+            // libmosquitto answers a wrong host name with internal_error
+            Error::AlertReceived(
+                AlertDescription::BadCertificate
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::UnsupportedCertificate
+                | AlertDescription::InternalError,
+            ) => HandshakeFailure::Rejected,
+            Error::NoCertificatesPresented => HandshakeFailure::NoClientCertificate,
+            Error::InvalidCertificate(_) => HandshakeFailure::BadClientCertificate,
+            _ => return None,
+        })
+    }
+}
