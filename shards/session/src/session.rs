@@ -101,23 +101,40 @@ pub struct Session {
     pub(crate) journal: Option<Box<Journal>>,
     /// The session has ended, and only its subscriptions remain to be removed. New messages are dropped.
     pub(crate) over: bool,
-    /// When the session expires. Set only while the client is disconnected.
-    pub(crate) expires_at: Option<Moment>,
+    /// When the last connection ended. Set only while the client is disconnected.
+    left_at: Option<Moment>,
 }
 
 const _: () = assert!(size_of::<Session>() <= 192);
 
-/// A monotonic time in milliseconds, stored plus one so that `Option<Moment>` needs no extra space.
+/// A monotonic time in milliseconds. It is stored with an offset, so that it can lie before the machine's boot, and so that
+/// `Option<Moment>` needs no extra space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment(NonZeroU64);
 
 impl Moment {
+    /// The stored value of the monotonic time 0.
+    const ZERO: NonZeroU64 = NonZeroU64::MIN.saturating_add(1 << 62);
+
     const fn at(ms: u64) -> Self {
-        Self(NonZeroU64::MIN.saturating_add(ms))
+        Self(Self::ZERO.saturating_add(ms))
     }
 
+    const fn earlier_by(self, ms: u64) -> Self {
+        Self(NonZeroU64::MIN.saturating_add((self.0.get() - 1).saturating_sub(ms)))
+    }
+
+    const fn later_by(self, ms: u64) -> Self {
+        Self(self.0.saturating_add(ms))
+    }
+
+    const fn ms_since(self, earlier: Self) -> u64 {
+        self.0.get().saturating_sub(earlier.0.get())
+    }
+
+    /// 0 for a time before the boot.
     pub(crate) const fn ms(self) -> u64 {
-        self.0.get() - 1
+        self.ms_since(Self(Self::ZERO))
     }
 }
 
@@ -219,7 +236,7 @@ impl Session {
             next_seq: 1,
             journal: None,
             over: false,
-            expires_at: None,
+            left_at: None,
         }
     }
 
@@ -377,7 +394,7 @@ impl Session {
         self.will = opening.will;
         self.set_will_at(None);
         // [MQTT-4.1.0-1] [MQTT-4.1.0-2] [MQTT5-4.1.0-1] no session ends while it is connected
-        self.expires_at = None;
+        self.left_at = None;
         self.received_unacked = 0;
         self.received_credit = 0;
         self.is_quota_waived = false;
@@ -437,11 +454,7 @@ impl Session {
                 ended,
             };
         }
-        if self.session_expiry_secs != u32::MAX {
-            self.expires_at = Some(Moment::at(
-                now.mono_ms + u64::from(self.session_expiry_secs) * 1000,
-            ));
-        }
+        self.left_at = Some(Moment::at(now.mono_ms));
         // [MQTT-3.1.2-8] [MQTT5-3.1.2-8] the will is published now or after its delay, and leaves the session when it is
         // published
         let delay_secs = self.will.as_ref().map_or(0, |will| will.delay_secs);
@@ -478,20 +491,24 @@ impl Session {
         }
     }
 
-    /// How long ago the connection ended, derived from the session's expiry time or the will's delay; 0 if neither is
-    /// running.
+    /// How long ago the connection ended; 0 if the client is connected.
     #[must_use]
     pub fn left_ago_ms(&self, now: Now) -> u64 {
-        let expiry = self
-            .expires_at
-            .map(Moment::ms)
-            .zip(Some(self.session_expiry_secs));
-        let delay = self
-            .will_at_ms()
-            .zip(self.will().map(|will| will.delay_secs));
-        expiry.or(delay).map_or(0, |(at_ms, secs)| {
-            (u64::from(secs) * 1000).saturating_sub(at_ms.saturating_sub(now.mono_ms))
-        })
+        self.offline_ms(now).unwrap_or(0)
+    }
+
+    /// For how long the client has been disconnected; `None` if it is connected, or has never been.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn offline_ms(&self, now: Now) -> Option<u64> {
+        Some(Moment::at(now.mono_ms).ms_since(self.left_at?))
+    }
+
+    /// When the session expires; `None` if it never does, or the client is connected.
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        let secs = self.session_expiry_secs;
+        let left_at = self.left_at.filter(|_| secs != u32::MAX)?;
+        Some(left_at.later_by(u64::from(secs) * 1000).ms())
     }
 
     /// Whether the session has a will with a Will Delay Interval above 0.
@@ -521,7 +538,7 @@ impl Session {
     /// The next deadline of a disconnected session; `None` if there is none, or the client is connected.
     #[must_use]
     pub fn poll_deadline(&self) -> Option<Deadline> {
-        match (self.will_at_ms(), self.expires_at.map(Moment::ms)) {
+        match (self.will_at_ms(), self.expires_at_ms()) {
             (Some(will), Some(end)) if will < end => Some(Deadline::Will(will)),
             (Some(will), None) => Some(Deadline::Will(will)),
             (_, Some(end)) => Some(Deadline::Expiry(end)),
@@ -658,9 +675,7 @@ impl Session {
     /// Restores the will and the deadlines of a session whose connection ended `ago_ms` ago.
     pub fn restore_left(&mut self, will: Option<Box<Will>>, ago_ms: u64, now: Now) {
         let left_ms = |secs: u32| (u64::from(secs) * 1000).saturating_sub(ago_ms);
-        if self.session_expiry_secs != u32::MAX {
-            self.expires_at = Some(Moment::at(now.mono_ms + left_ms(self.session_expiry_secs)));
-        }
+        self.left_at = Some(Moment::at(now.mono_ms).earlier_by(ago_ms));
         self.will = will;
         self.set_will_at(
             self.will()

@@ -9,7 +9,6 @@ use corqtt_codec::{
 };
 
 use super::*;
-use crate::session::Moment;
 use crate::{Change, Delivery, DropReason, Effect, Held, Receipt};
 
 /// A durable session, and the effects that wait for its next commit.
@@ -405,10 +404,25 @@ fn a_restored_session_expires_as_if_it_had_been_there() {
     bench.session.set_durable();
     bench.session.restore_left(will(4), 3000, bench.now);
     assert_eq!(
-        bench.session.expires_at.map(Moment::ms),
+        bench.session.expires_at_ms(),
         Some(bench.now.mono_ms + 7000)
     );
     assert_eq!(bench.session.will_at_ms(), Some(bench.now.mono_ms + 1000));
+}
+
+#[test]
+fn a_session_that_never_expires_knows_when_its_client_left_even_before_the_boot() {
+    const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
+    let at = |mono_ms| crate::Now {
+        mono_ms,
+        wall_ms: 0,
+    };
+    let mut session = Session::restored("device", None, Version::V311, u32::MAX);
+    session.restore_left(None, WEEK_MS, at(1000));
+    assert_eq!(session.offline_ms(at(3000)), Some(WEEK_MS + 2000));
+    assert_eq!(session.poll_deadline(), None);
+    session.open(opening(Version::V311));
+    assert_eq!(session.offline_ms(at(4000)), None);
 }
 
 #[test]
