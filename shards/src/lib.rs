@@ -97,6 +97,8 @@ pub use observe::probe::{
 };
 #[doc(hidden)]
 pub use observe::probe::{Overlap, RetainedSlice};
+#[doc(hidden)]
+pub use observe::pruning::{Glob, OfflineSession, RetainedPruning, RetainedStep, SessionPruning};
 pub use observe::topic_rates::TopicRate;
 pub use observe::trace::{Trace, TraceEvent, TraceOptions};
 pub use persist::commit_delay::COMMIT_HOLD_MAX;

@@ -62,6 +62,18 @@ pub(crate) struct NamedWill {
     pub(crate) skipped: Option<ClientKey>,
 }
 
+impl NamedWill {
+    /// For a message that is no will, but is to be retained with a given timestamp too.
+    pub(crate) const fn only_stamp(stamp: Stamp) -> Self {
+        Self {
+            name: 0,
+            is_known: false,
+            stamp: Some(stamp),
+            skipped: None,
+        }
+    }
+}
+
 /// A shard or peer to which a message goes, and who is to get it there.
 #[derive(Clone, Copy)]
 pub(crate) struct Destination<'a> {

@@ -85,6 +85,7 @@ pub(crate) mod observe {
     pub(crate) mod groups;
     pub(crate) mod inspect;
     pub(crate) mod probing;
+    pub(crate) mod pruning;
     pub(crate) mod queues;
     pub(crate) mod reports;
     pub(crate) mod tracing;

@@ -13,6 +13,7 @@ pub(crate) mod observers;
 pub(crate) mod operators;
 pub(crate) mod packet_text;
 pub(crate) mod probe;
+pub(crate) mod pruning;
 pub(crate) mod topic_rates;
 pub(crate) mod trace;
 pub(crate) mod tracer;

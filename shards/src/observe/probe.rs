@@ -57,6 +57,9 @@ pub struct ClientReport {
     pub is_new_session: bool,
     /// For at least so long, the client has had messages in flight and has acknowledged none.
     pub unacknowledged_secs: u8,
+    /// When the last connection ended (Unix time); `None` while the client is connected.
+    #[doc(hidden)]
+    pub offline_since_ms: Option<u64>,
     /// Only in the answer to [`Probe::Client`](crate::Probe::Client).
     #[doc(hidden)]
     pub overlap: Option<Overlap>,
@@ -83,6 +86,9 @@ pub enum Measure {
     Dropped,
     Refused,
     Reconnects,
+    /// Whoever has been offline longest is highest, and connected clients are lowest.
+    #[doc(hidden)]
+    Offline,
 }
 
 /// One step of a ranking.
@@ -93,6 +99,9 @@ pub struct Ranking {
     pub from: u64,
     pub search: Search,
     pub is_online: Option<bool>,
+    /// Only clients that have been offline for at least so long.
+    #[doc(hidden)]
+    pub offline_ms_min: Option<u64>,
     pub network: Option<Network>,
     /// `None`: every client measures 0.
     pub measure: Option<Measure>,

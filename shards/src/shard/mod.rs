@@ -162,7 +162,7 @@ impl Shard {
         let routes = ports.copies.route_index();
         let routes = routes.map(|index| RouteReader::new(index.clone(), me));
         let retained = match ports.copies.digests() {
-            Some(digests) => Retained::shared(digests.clone()),
+            Some(digests) => Retained::shared(digests.clone()).among_shards(config.shards),
             None => Retained::new(),
         };
         let mut persistence = Persistence::new(ports.store, &config);

@@ -59,7 +59,10 @@ pub use retained::{
     bridge_of_state_topic, is_node_local, is_system,
 };
 #[doc(hidden)]
-pub use retained::{Tombstone, TombstoneQueue};
+pub use retained::{
+    STORED_TOMBSTONE_BYTES_MAX, STORED_TOMBSTONES_MAX, TOMBSTONE_PREFIX_BYTES, Tombstone,
+    TombstoneQueue, TombstoneRoom,
+};
 pub use route_index::{RouteIndex, RouteReader};
 pub use stream_set::{StreamSet, Streams};
 pub use subscription::{ClientKey, Subscription};

@@ -21,6 +21,9 @@ mod removed;
 mod tombstone_queue;
 
 pub use digests::{Digests, Parts};
+pub use removed::{
+    STORED_TOMBSTONE_BYTES_MAX, STORED_TOMBSTONES_MAX, TOMBSTONE_PREFIX_BYTES, TombstoneRoom,
+};
 pub use tombstone_queue::{Tombstone, TombstoneQueue};
 
 /// When and where a retained message was published. Of two messages of a topic, the one with the newer stamp wins.
@@ -187,6 +190,21 @@ impl Retained {
         retained.digests = Some(digests);
         retained.removed = Removed::shared();
         retained
+    }
+
+    /// Sizes the memory of deletions for one of a cluster node's `shards`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn among_shards(mut self, shards: u8) -> Self {
+        self.removed.share_among(usize::from(shards.max(1)));
+        self
+    }
+
+    /// How many more deletions this shard and the store can remember for a member that is away.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tombstone_room(&self, obsolete_below: u32) -> TombstoneRoom {
+        self.removed.room(obsolete_below)
     }
 
     /// Records that every member of the cluster knows of all deletions up to `time` (ns).

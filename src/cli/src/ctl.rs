@@ -11,6 +11,7 @@ mod exit;
 mod groups;
 mod login;
 mod output;
+mod prune;
 mod receivers;
 mod status;
 mod tenants;
@@ -22,7 +23,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 
-use self::args::{Command, Ctl};
+use self::args::{Command, Ctl, SessionCommand};
 use self::context::Context;
 use self::exit::Exit;
 use super::init::Init;
@@ -93,11 +94,18 @@ fn run_at_broker(ctl: &mut Context, command: Command) -> anyhow::Result<()> {
             client,
             end_session,
         } => clients::or_tenant_hint(ctl, &client, clients::kick(ctl, &client, end_session)),
+        Command::Sessions {
+            command: SessionCommand::Prune(selection),
+        } => prune::sessions(ctl, &selection),
         Command::Ban(order) => access::ban(ctl, &order),
         Command::Retained {
             delete: Some(topic),
             ..
         } => clients::delete_retained(ctl, &topic),
+        Command::Retained {
+            prune: Some(filter),
+            ..
+        } => prune::retained(ctl, &filter),
         Command::Retained { search, limit, .. } => {
             clients::retained(ctl, search.as_deref(), limit.limit)
         }

@@ -22,9 +22,10 @@ use super::engine::Table;
 
 /// What the key of each tombstone begins with.
 pub(super) const PREFIX: &[u8] = b"removed/";
-const TOMBSTONES_MAX: usize = 1 << 17;
+const _: () = assert!(PREFIX.len() == corqtt_topics::TOMBSTONE_PREFIX_BYTES);
+const TOMBSTONES_MAX: usize = corqtt_topics::STORED_TOMBSTONES_MAX;
 /// The limit for the keys of all tombstones together.
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = corqtt_topics::STORED_TOMBSTONE_BYTES_MAX;
 /// So many obsolete tombstones stay. They cost little, and cover a member that returns with an old copy of its disk.
 const OBSOLETE_KEPT: usize = 4096;
 

@@ -64,6 +64,7 @@ impl Shard {
                 if ranking
                     .is_online
                     .is_none_or(|wanted| wanted == state.is_connected())
+                    && state.offline_ms(shard.now) >= ranking.offline_ms_min
                     && ranking.network.is_none_or(|network| {
                         address().is_some_and(|address| network.contains(address))
                     })
@@ -126,7 +127,7 @@ impl Shard {
     }
 
     /// Visits the sessions from the slot `from` on whose client id or user name matches.
-    fn scan_sessions<T>(
+    pub(super) fn scan_sessions<T>(
         &mut self,
         from: u64,
         search: &Search,
@@ -172,7 +173,18 @@ impl Shard {
             Measure::Dropped => slot.activity.dropped() as f64,
             Measure::Refused => slot.activity.refused() as f64,
             Measure::Reconnects => slot.activity.reconnects.into(),
+            // not the duration, which would grow between the steps of a ranking
+            Measure::Offline => self
+                .offline_since_ms(session)
+                .map_or(f64::MIN, |at_ms| -(at_ms as f64)),
         }
+    }
+
+    /// When a session's last connection ended (Unix time); `None` while its client is connected.
+    pub(super) fn offline_since_ms(&self, session: SessionSlot) -> Option<u64> {
+        let offline_ms = self.sessions[session].session.offline_ms(self.now)?;
+        let at_ms = self.now.wall_ms.saturating_sub(offline_ms);
+        Some(self.config.calendar.shown(at_ms))
     }
 
     /// The peer of a session's current or last connection.
@@ -260,6 +272,7 @@ impl Shard {
             } else {
                 0
             },
+            offline_since_ms: self.offline_since_ms(session),
             overlap: None,
             refused: activity.refused(),
             reconnects: activity.reconnects,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter, namespace};
 use corqtt_port::bridge::Audience;
 use corqtt_port::inspect::Refusal;
-use corqtt_topics::{Publisher, Subscription};
+use corqtt_topics::{Publisher, Stamp, Subscription};
 
 use crate::caller::{Caller, Outcome};
 use crate::flows::cluster::redirect::SHUTTING_DOWN;
@@ -23,7 +23,7 @@ use crate::net::connection::Stage;
 use crate::net::reason::{Close, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
 use crate::observe::operators::Waiting;
 use crate::route::fan_outs::Next;
-use crate::routed::{Routed, Source};
+use crate::routed::{NamedWill, Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;
@@ -215,7 +215,7 @@ impl Shard {
             self.sample_topic(SessionSlot::NONE, &message.topic, message.payload.len());
         }
         let ticket = self.begin_order(caller, audience.map(|who| (who, message.clone())));
-        let is_refused = self.route_order(ticket, &message, source);
+        let is_refused = self.route_order(ticket, &message, source, None);
         self.confirm_order(ticket, is_refused);
     }
 
@@ -228,14 +228,20 @@ impl Shard {
         let ticket = self.begin_order(caller, None);
         let mut is_refused = false;
         for message in messages {
-            is_refused |= self.route_order(ticket, message, Source::Operator);
+            is_refused |= self.route_order(ticket, message, Source::Operator, None);
         }
         self.confirm_order(ticket, is_refused);
     }
 
     /// Routes a message, and makes the request with this ticket wait for everything that a PUBACK would wait for. Returns
-    /// whether the message is refused already.
-    fn route_order(&mut self, ticket: u64, message: &Message, source: Source) -> bool {
+    /// whether the message is refused already. Without a `stamp`, it is retained as of now.
+    pub(super) fn route_order(
+        &mut self,
+        ticket: u64,
+        message: &Message,
+        source: Source,
+        stamp: Option<Stamp>,
+    ) -> bool {
         let now_ms = self.now.wall_ms;
         let latest_ms = self
             .config
@@ -258,7 +264,8 @@ impl Shard {
             self.copy_birth(&borrowed, source);
         }
         let next = || Next::Nothing;
-        let mut routed = self.route(borrowed, Publisher::default(), source, None, next);
+        let dated = stamp.map(NamedWill::only_stamp);
+        let mut routed = self.route(borrowed, Publisher::default(), source, dated, next);
         if source == Source::Operator && !routed.refused {
             self.copy_to_sinks(&borrowed, Sender::Operator, &mut routed);
         }
@@ -299,7 +306,7 @@ impl Shard {
         self.admit_inline(message, true)
     }
 
-    fn refusal_to_wait(&self) -> Option<Refusal> {
+    pub(super) fn refusal_to_wait(&self) -> Option<Refusal> {
         if self.fence.is_current() {
             self.operators.is_busy().then_some(Refusal::Busy)
         } else {
@@ -307,7 +314,11 @@ impl Shard {
         }
     }
 
-    fn begin_order(&mut self, caller: Caller, report: Option<(Audience, Arc<Message>)>) -> u64 {
+    pub(super) fn begin_order(
+        &mut self,
+        caller: Caller,
+        report: Option<(Audience, Arc<Message>)>,
+    ) -> u64 {
         self.operators.wait(Waiting {
             caller,
             is_refused: false,

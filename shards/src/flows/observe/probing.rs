@@ -11,7 +11,7 @@ use corqtt_codec::{Message, TopicName};
 use corqtt_port::admin::ShardMetrics;
 use corqtt_port::bridge::Dispatch;
 use corqtt_port::inspect::{
-    Disconnect, Response, Scan, Scanned, Search, TreeCursor, TreeSlice, TreeWindow,
+    self, Disconnect, Response, Scan, Scanned, Search, TreeCursor, TreeSlice, TreeWindow,
 };
 use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_topics::ShardId;
@@ -30,6 +30,7 @@ use crate::observe::listing::Cost;
 use crate::observe::probe::{
     ClientReport, Purged, QueuePage, Ranking, Rebalancing, RetainedSlice, Subscriber, Tapped,
 };
+use crate::observe::pruning::{OfflineSession, RetainedPruning, RetainedStep, SessionPruning};
 use crate::observe::topic_rates::TopicRate;
 use crate::observe::trace::Trace;
 use crate::routed::Source;
@@ -141,6 +142,23 @@ pub enum Probe {
     /// Scans this shard's retained messages from a topic on.
     #[doc(hidden)]
     Retained(Box<str>, Search, ReplyTo<RetainedSlice>),
+    /// Scans the sessions from a cursor on for those that a pruning selects, and ends them if it says so. `Commit` tells when
+    /// that is durable.
+    #[doc(hidden)]
+    PruneSessions(
+        Arc<SessionPruning>,
+        u64,
+        ReplyTo<Result<Scanned<OfflineSession>, inspect::Refusal>>,
+    ),
+    /// Scans this shard's retained messages for those that a pruning selects, and deletes them if it says so.
+    #[doc(hidden)]
+    PruneRetained(
+        RetainedPruning,
+        ReplyTo<Result<RetainedStep, inspect::Refusal>>,
+    ),
+    /// A time (ns) after the timestamps of this node's retained messages, and before those of later ones.
+    #[doc(hidden)]
+    RetainedTime(ReplyTo<u64>),
     /// Scans this shard's part of the topic tree.
     #[doc(hidden)]
     Tree(TreeWindow, TreeCursor, ReplyTo<TreeSlice>),
@@ -250,6 +268,11 @@ impl Shard {
             Probe::Retained(from, search, to) => {
                 reply(to, self.scan_retained(&from, &search, cost))
             }
+            Probe::PruneSessions(pruning, from, to) => {
+                reply(to, self.prune_sessions(&pruning, from, cost))
+            }
+            Probe::PruneRetained(pruning, to) => reply(to, self.prune_retained(pruning, cost)),
+            Probe::RetainedTime(to) => reply(to, self.cluster.replica().stamp().time),
             Probe::Tree(window, cursor, to) => reply(to, self.scan_tree(&window, cursor, cost)),
             Probe::Topics(is_watched, to) => reply(to, self.topic_rates(is_watched, cost)),
             Probe::Publishers(filter, hashes, to) => {

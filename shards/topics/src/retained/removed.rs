@@ -8,9 +8,14 @@ use super::{Stamp, TombstoneQueue};
 /// about thirty passes of its event loop.
 const REMOVED_MAX: usize = 16 * 1024;
 /// The most tombstones that a shard keeps in a cluster, where absent members need them too, and the limit on their topics'
-/// bytes.
+/// bytes. A node's only shard keeps as many as the store.
 const SHARED_MAX: usize = 64 * 1024;
 const SHARED_BYTES_MAX: usize = 8 << 20;
+/// The most tombstones that a node's store keeps, and the limit on their keys' bytes.
+pub const STORED_TOMBSTONES_MAX: usize = 128 * 1024;
+pub const STORED_TOMBSTONE_BYTES_MAX: usize = 16 << 20;
+/// How much longer the key of a stored tombstone is than its topic.
+pub const TOMBSTONE_PREFIX_BYTES: usize = 8;
 /// So many obsolete tombstones stay. They cost little, and cover a member that returns with an old copy of its disk.
 const OBSOLETE_KEPT: usize = 1024;
 /// The longest time that a message is assumed to be in transit (ns, like the time of a [`Stamp`]).
@@ -31,6 +36,28 @@ pub(super) struct Removed {
     newest: u64,
     /// The epoch that new tombstones get, see [`super::Retained::drop_tombstones`].
     pub(super) epoch: u32,
+    /// This shard's part of what the store keeps; nothing outside a cluster.
+    share: TombstoneRoom,
+}
+
+/// Room for tombstones.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TombstoneRoom {
+    count: usize,
+    key_bytes: usize,
+}
+
+impl TombstoneRoom {
+    /// Takes the room for the tombstone of `topic`. Returns false if there is none.
+    pub const fn reserve(&mut self, topic: &str) -> bool {
+        let key_bytes = TOMBSTONE_PREFIX_BYTES + topic.len();
+        let fits = self.count > 0 && self.key_bytes >= key_bytes;
+        if fits {
+            self.count -= 1;
+            self.key_bytes -= key_bytes;
+        }
+        fits
+    }
 }
 
 impl Default for Removed {
@@ -42,6 +69,7 @@ impl Default for Removed {
             floor: 0,
             newest: 0,
             epoch: 0,
+            share: TombstoneRoom::default(),
         }
     }
 }
@@ -53,6 +81,29 @@ impl Removed {
             queue: TombstoneQueue::default(),
             passed: Some(0),
             ..Self::default()
+        }
+    }
+
+    /// Makes this one of a node's `shards`, which together keep at least as many tombstones as the store.
+    pub(super) const fn share_among(&mut self, shards: usize) {
+        self.share = TombstoneRoom {
+            count: STORED_TOMBSTONES_MAX / shards,
+            key_bytes: STORED_TOMBSTONE_BYTES_MAX / shards,
+        };
+    }
+
+    /// What can be added without evicting a tombstone of the epochs from `obsolete_below` on, here or in the store.
+    pub(super) fn room(&self, obsolete_below: u32) -> TombstoneRoom {
+        let (mut count, mut bytes) = (self.queue.entry_count(), self.bytes);
+        // `drop_below` soon leaves no more obsolete ones than that
+        let oldest = self.queue.iter_from(0).take(OBSOLETE_KEPT);
+        for obsolete in oldest.take_while(|entry| entry.epoch < obsolete_below) {
+            (count, bytes) = (count - 1, bytes - obsolete.topic.len());
+        }
+        let key_bytes = bytes + count * TOMBSTONE_PREFIX_BYTES;
+        TombstoneRoom {
+            count: self.share.count.saturating_sub(count),
+            key_bytes: self.share.key_bytes.saturating_sub(key_bytes),
         }
     }
 
@@ -93,10 +144,10 @@ impl Removed {
 
     fn is_full(&self) -> bool {
         let max = match self.passed {
-            Some(_) => SHARED_MAX,
+            Some(_) => SHARED_MAX.max(self.share.count),
             None => REMOVED_MAX,
         };
-        self.queue.entry_count() >= max || self.bytes > SHARED_BYTES_MAX
+        self.queue.entry_count() >= max || self.bytes > SHARED_BYTES_MAX.max(self.share.key_bytes)
     }
 
     /// Whether the tombstone `removed` is obsolete at `now`: no older message of its topic can still arrive.
@@ -176,6 +227,28 @@ mod tests {
         assert!(removed.is_after("10000", at(1)));
         assert!(removed.drop_below(3, usize::MAX));
         assert_eq!(removed.queue.topic_count(), OBSOLETE_KEPT);
+    }
+
+    #[test]
+    fn nothing_is_evicted_while_there_is_room() {
+        for (shards, width) in [(1, 8), (1, 1000), (32, 8)] {
+            let mut removed = Removed::shared();
+            removed.share_among(shards);
+            let topic = |number: usize| format!("{number:0width$}");
+            let mut room = removed.room(0);
+            for topic in (0..).map(topic).take_while(|topic| room.reserve(topic)) {
+                removed.note(&topic, at(2));
+            }
+            let fitting = STORED_TOMBSTONE_BYTES_MAX / (TOMBSTONE_PREFIX_BYTES + width);
+            let count = STORED_TOMBSTONES_MAX.min(fitting) / shards;
+            assert_eq!(removed.queue.topic_count(), count);
+            assert!(removed.is_after(&topic(0), at(1)));
+            assert!(!removed.room(0).reserve(&topic(count)));
+            assert!(
+                removed.room(1).reserve(&topic(count)),
+                "obsolete ones may go"
+            );
+        }
     }
 
     #[test]

@@ -46,6 +46,8 @@ const ROWS: &[(&str, Reach)] = &[
     ("/api/v1/client/disconnect",          Reach::Names),
     ("/api/v1/client/session",             Reach::Names),
     ("/api/v1/client/queue",               Reach::Names),
+    ("/api/v1/prune/sessions",             Reach::Names),
+    ("/api/v1/prune/retained",             Reach::Names),
     ("/api/v1/group/backlog",              Reach::Names),
     ("/api/v1/dead-letters/messages",      Reach::Names),
     ("/api/v1/dead-letters/resend",        Reach::Names),

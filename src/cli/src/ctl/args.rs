@@ -117,15 +117,23 @@ pub(super) enum Command {
         #[arg(long)]
         end_session: bool,
     },
+    /// End many offline sessions at once
+    Sessions {
+        #[command(subcommand)]
+        command: SessionCommand,
+    },
     /// Ban a client id, user or address; without one, list the bans
     Ban(BanOrder),
-    /// List the retained messages
+    /// List or delete retained messages
     Retained {
         /// A part of the topic, or a topic filter with + or #
         search: Option<String>,
         /// Delete the retained message of this topic
         #[arg(long, value_name = "TOPIC", conflicts_with = "search")]
         delete: Option<String>,
+        /// Delete all retained messages that match this topic filter, after showing their number and some examples
+        #[arg(long, value_name = "FILTER", conflicts_with_all = ["search", "delete", "limit"])]
+        prune: Option<String>,
         #[command(flatten)]
         limit: Limit,
     },
@@ -199,6 +207,23 @@ pub(super) enum ContextCommand {
 }
 
 #[derive(Subcommand)]
+pub(super) enum SessionCommand {
+    /// End the offline sessions of some age or with matching client ids, after showing their number and some examples
+    Prune(SessionSelection),
+}
+
+#[derive(Args)]
+#[group(required = true, multiple = true)]
+pub(super) struct SessionSelection {
+    /// Only sessions that have been offline for at least so long, such as 7d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) offline_for: Option<Duration>,
+    /// Only client ids that match as a whole: * stands for any text, and ? for one character
+    #[arg(long = "match", value_name = "GLOB")]
+    pub(super) pattern: Option<String>,
+}
+
+#[derive(Subcommand)]
 pub(super) enum SinkOrder {
     /// Show the row that a message would give, without writing it
     Try {
@@ -222,13 +247,16 @@ pub(super) struct ClientSelection {
     pub(super) search: Option<String>,
     #[arg(long, value_parser = ["online", "offline"])]
     pub(super) state: Option<String>,
+    /// Only clients that have been offline for at least so long, such as 7d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) offline_for: Option<Duration>,
     #[arg(long)]
     pub(super) node: Option<String>,
     /// An IP address, or a range such as 10.1.0.0/16
     #[arg(long)]
     pub(super) address: Option<String>,
-    /// Highest first
-    #[arg(long, value_parser = ["received_rate", "sent_rate", "bytes", "queue", "inflight", "dropped", "refused", "reconnects"])]
+    /// Highest first; offline is the time without a connection
+    #[arg(long, value_parser = ["received_rate", "sent_rate", "bytes", "queue", "inflight", "dropped", "refused", "reconnects", "offline"])]
     pub(super) sort: Option<String>,
     #[command(flatten)]
     pub(super) limit: Limit,

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `clients`, `why`, `queue`, `kick` and `retained`.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -21,6 +23,7 @@ const CLIENTS: &[Column] = &[
     ("IN/S", "/received_rate", plain),
     ("OUT/S", "/sent_rate", plain),
     ("DROPPED", "/dropped", plain),
+    ("OFFLINE SINCE", "/offline_since", plain),
 ];
 const DISCONNECTS: &[Column] = &[
     ("DISCONNECTED", "/at", plain),
@@ -52,6 +55,11 @@ pub(super) fn route(ctl: &Context) -> Result<&'static str> {
     })
 }
 
+/// A duration as the API reads it.
+pub(super) fn duration_text(duration: Duration) -> String {
+    humantime::format_duration(duration).to_string()
+}
+
 fn of_client(path: &str, client: &str) -> String {
     with_query(&format!("/api/v1/client{path}"), &[("id", Some(client))])
 }
@@ -60,7 +68,9 @@ pub(super) fn list(ctl: &Context, selection: &ClientSelection) -> Result<()> {
     if let Some(node) = &selection.node {
         check_node(ctl, node)?;
     }
+    let offline_for = selection.offline_for.map(duration_text);
     let query = [
+        ("offline_for", &offline_for),
         ("search", &selection.search),
         ("state", &selection.state),
         ("node", &selection.node),

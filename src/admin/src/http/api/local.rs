@@ -12,6 +12,7 @@ pub(super) mod filters;
 pub(super) mod group_backlog;
 pub(super) mod groups;
 pub(crate) mod membership;
+pub(super) mod offline_sessions;
 pub(super) mod publish;
 pub(super) mod queue;
 pub(super) mod ranking;

@@ -25,8 +25,10 @@ mod joining;
 mod live;
 pub(crate) mod local;
 mod nodes;
+mod offline_sessions;
 mod paging;
 pub(crate) mod peers;
+mod pruning;
 mod publish;
 mod publishers;
 mod rebalance;
@@ -34,6 +36,7 @@ mod reload;
 mod request;
 mod resend;
 mod retained;
+mod retained_pruning;
 mod scrub;
 mod statistics;
 mod stores;
@@ -79,6 +82,8 @@ pub(super) fn routes() -> (OpenApiRouter<Arc<Sources>>, Permissions) {
         (routes!(clients::cluster_one),                          Read,       Api),
         (routes!(clients::cluster_disconnects),                  Read,       Api),
         (routes!(clients::end_session),                          Admin,      Api),
+        (routes!(offline_sessions::preview),                     Read,       Api),
+        (routes!(offline_sessions::prune),                       Admin,      Api),
         (routes!(bans::list),                                    Read,       Api),
         (routes!(bans::add),                                     Admin,      Api),
         (routes!(bans::lift),                                    Admin,      Api),
@@ -122,6 +127,8 @@ pub(super) fn routes() -> (OpenApiRouter<Arc<Sources>>, Permissions) {
         (routes!(retained::list),                                Read,       Api),
         (routes!(retained::remove),                              Admin,      Api),
         (routes!(retained::cluster_list),                        Read,       Api),
+        (routes!(retained_pruning::preview),                     Read,       Api),
+        (routes!(retained_pruning::prune),                       Admin,      Api),
         (routes!(publish::publish),                              Admin,      Api),
         (routes!(live::subscribe),                               Read,       Api),
         (routes!(nodes::nodes),                                  Read,       Released),
@@ -193,10 +200,13 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &local::membership::DRAINING,
     &local::membership::LEAVE,
     &local::membership::LINKS,
+    &local::offline_sessions::END_OFFLINE,
+    &local::offline_sessions::FIND_OFFLINE,
     &local::queue::PURGE,
     &local::queue::QUEUE,
     &local::ranking::DESCRIBE,
     &local::ranking::RANK,
+    &local::ranking::RANK_OFFLINE,
     &local::rebalance::REBALANCE,
     &local::rebalance::SEND_AWAY,
     &local::retained::RETAINED,

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Payloads, addresses and filters as the API reads and shows them.
+//! Payloads, addresses, durations and filters as the API reads and shows them.
+
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -53,6 +55,22 @@ pub(super) fn network(text: &str) -> Result<Network, Failure> {
         address: range.network,
         prefix_bits: range.prefix_bits,
     })
+}
+
+/// Reads the parameter `name`: a number of seconds, or a duration with units.
+pub(super) fn duration_ms(name: &str, text: &str) -> Result<u64, Failure> {
+    let seconds = text.parse().map(Duration::from_secs);
+    let duration = seconds.or_else(|_| humantime::parse_duration(text));
+    let wrong = |_| {
+        Failure::bad_request(format!(
+            "{name} must be a number of seconds, or a duration such as 90m or 7d"
+        ))
+    };
+    Ok(duration
+        .map_err(wrong)?
+        .as_millis()
+        .try_into()
+        .unwrap_or(u64::MAX))
 }
 
 /// Checks a filter to watch or trace.

@@ -20,6 +20,7 @@ const FILES: &[(&str, &str)] = files![
     "lib/api.js",
     "lib/bans.js",
     "lib/chart.js",
+    "lib/cleanup.js",
     "lib/client-actions.js",
     "lib/dom.js",
     "lib/format.js",

@@ -20,6 +20,7 @@ pub(super) fn clients(context: &Context) -> Page {
     let columns = [
         ("id", "Client id", ""),
         ("state", "State", ""),
+        ("offline", "Offline since", "wide"),
         ("username", "User", "wide"),
         ("place", "Address", "wide"),
         ("received_rate", "From client", "end wide"),
@@ -42,6 +43,7 @@ pub(super) fn clients(context: &Context) -> Page {
         ("dropped", "Drops"),
         ("refused", "Refusals"),
         ("reconnects", "Reconnects"),
+        ("offline", "Longest offline"),
     ];
     let mut nodes = vec![("", "All")];
     nodes.extend(
@@ -56,6 +58,7 @@ pub(super) fn clients(context: &Context) -> Page {
         form id="selection" class="inline" {
             (select("Sort by", "sort", &orders))
             (select("State", "state", &[("", "All"), ("online", "Online"), ("offline", "Offline")]))
+            label { "Offline for at least" input name="offline_for" placeholder="7d" autocomplete="off" autocapitalize="none"; }
             @if context.node.is_some() { (select("Node", "node", &nodes)) }
             label { "Address or range" input name="address" placeholder="10.1.0.0/16" autocomplete="off" autocapitalize="none"; }
         }
@@ -63,6 +66,14 @@ pub(super) fn clients(context: &Context) -> Page {
             p class="hint" { "These are the clients without a tenant. To see a tenant's clients, choose the tenant above." }
         }
         (table("sessions", "Sessions", &columns))
+        @if context.is_admin {
+            form id="prune" class="panel inline" method="post" {
+                h2 { "End offline sessions" }
+                label { "Offline for" input name="offline_for" placeholder="7d" autocomplete="off" autocapitalize="none"; }
+                label { "Client id pattern" input name="match" placeholder="sensor-*" autocomplete="off" autocapitalize="none" spellcheck="false"; }
+                (submit("Preview"))
+            }
+        }
         (disconnects())
         (ban_list())
     };

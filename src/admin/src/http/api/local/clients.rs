@@ -74,6 +74,8 @@ pub(crate) struct Client {
     pub(crate) inflight_count: usize,
     /// RFC 3339. The year 1970 if the client has not connected since the broker started.
     pub(crate) connected_at: String,
+    /// RFC 3339: when the last connection ended. Null while the client is connected, and from a node before 0.6.0.
+    offline_since: Option<String>,
     bytes_received: u64,
     bytes_sent: u64,
     keepalive: u16,
@@ -201,6 +203,7 @@ impl Client {
             will_retain: will.is_some_and(|will| will.retain),
             inflight_count: details.inflight,
             connected_at: rfc3339(details.connected_at_ms),
+            offline_since: report.offline_since_ms.map(rfc3339),
             bytes_received: details.bytes_received,
             bytes_sent: details.bytes_sent,
             keepalive: details.keep_alive_secs,

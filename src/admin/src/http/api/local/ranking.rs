@@ -9,11 +9,11 @@ use super::clients::Client;
 use super::membership::own_name;
 use crate::http::api::paging::{Found, Window};
 use crate::http::api::request::NodeRequest;
-use crate::http::api::values::network;
+use crate::http::api::values::{duration_ms, network};
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
 
-const MEASURES: [(&str, Measure); 8] = [
+const MEASURES: [(&str, Measure); 9] = [
     ("received_rate", Measure::ReceivedRate),
     ("sent_rate", Measure::SentRate),
     ("bytes", Measure::Bytes),
@@ -22,10 +22,16 @@ const MEASURES: [(&str, Measure); 8] = [
     ("dropped", Measure::Dropped),
     ("refused", Measure::Refused),
     ("reconnects", Measure::Reconnects),
+    ("offline", Measure::Offline),
 ];
 
 pub(crate) const RANK: NodeRequest<(Selection, Window), Found<Rank>> =
     NodeRequest::scan("Rank", |sources, (selection, window)| {
+        Box::pin(rank(sources, selection, window))
+    });
+/// `RANK` under a name that a node before 0.6.0 refuses. That node would ignore `offline_for`.
+pub(crate) const RANK_OFFLINE: NodeRequest<(Selection, Window), Found<Rank>> =
+    NodeRequest::scan("RankOffline", |sources, (selection, window)| {
         Box::pin(rank(sources, selection, window))
     });
 pub(crate) const DESCRIBE: NodeRequest<Vec<Rank>, Vec<(usize, Client)>> =
@@ -38,10 +44,13 @@ pub(crate) const DESCRIBE: NodeRequest<Vec<Rank>, Vec<(usize, Client)>> =
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 pub(crate) struct Selection {
-    /// Highest first: `received_rate`, `sent_rate`, `bytes`, `queue`, `inflight`, `dropped`, `refused` or `reconnects`.
+    /// Highest first: `received_rate`, `sent_rate`, `bytes`, `queue`, `inflight`, `dropped`, `refused`, `reconnects`, or
+    /// `offline` for the time without a connection.
     sort: String,
     /// `online` or `offline`.
     state: String,
+    /// Only clients that have been offline for at least so long: seconds, or a duration such as `7d`.
+    offline_for: String,
     /// A node's name.
     node: String,
     /// An IP address, or a range such as `10.1.0.0/16`.
@@ -51,6 +60,14 @@ pub(crate) struct Selection {
 impl Selection {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The request with which peers are asked for this selection.
+    pub(crate) const fn request(&self) -> NodeRequest<(Self, Window), Found<Rank>> {
+        match self.offline_for.is_empty() {
+            true => RANK,
+            false => RANK_OFFLINE,
+        }
     }
 
     pub(crate) fn ranking(&self) -> Result<Ranking, Failure> {
@@ -71,6 +88,9 @@ impl Selection {
             "offline" => Some(false),
             _ => return Err(Failure::bad_request("state must be online or offline")),
         };
+        if !self.offline_for.is_empty() {
+            ranking.offline_ms_min = Some(duration_ms("offline_for", &self.offline_for)?);
+        }
         if !self.address.is_empty() {
             ranking.network = Some(network(&self.address)?);
         }

@@ -19,6 +19,7 @@ import { button, lines, link, literal, muted, status, time } from './widgets.js'
  * @property {boolean} session_clean
  * @property {number} keepalive
  * @property {string} connected_at
+ * @property {string | null} offline_since
  * @property {string} will_topic_name
  * @property {string} will_payload
  * @property {number} bytes_received

@@ -93,4 +93,5 @@ export function openDialog({ title, body, verb, isHarmless, action }) {
   });
   document.body.append(dialog);
   dialog.showModal();
+  return dialog;
 }

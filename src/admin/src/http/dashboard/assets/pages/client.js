@@ -48,6 +48,7 @@ function confirmEnd() {
 function details(client) {
   return facts({
     State: sessionStatus(id, client.online),
+    'Offline since': client.offline_since && time(client.offline_since),
     Location: place(client),
     User: client.username && literal(client.username),
     Address: client.ip,

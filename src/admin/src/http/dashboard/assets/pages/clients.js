@@ -3,15 +3,16 @@
 
 import { SCOPE, context, list } from '../lib/api.js';
 import { banButton, bansTable } from '../lib/bans.js';
+import { endSessions } from '../lib/cleanup.js';
 import { clientLink, disconnectButton, disconnectRow, isBridge, loadBridgeStates, place, sessionStatus } from '../lib/client-actions.js';
 import { find, h, render } from '../lib/dom.js';
 import { bytes, count, rate } from '../lib/format.js';
-import { field, parameter, setParameters } from '../lib/forms.js';
+import { field, onSubmit, optionalForm, parameter, setParameters } from '../lib/forms.js';
 import { MERGED_ROWS_MAX, pageOf, pagedTable, searchIn } from '../lib/table.js';
-import { actions, link, literal, muted } from '../lib/widgets.js';
+import { actions, link, literal, muted, time } from '../lib/widgets.js';
 
 const selectionForm = find('#selection');
-const SELECTORS = ['sort', 'state', 'address', ...(context.isCluster ? ['node'] : [])];
+const SELECTORS = ['sort', 'state', 'offline_for', 'address', ...(context.isCluster ? ['node'] : [])];
 const selection = () => Object.fromEntries(SELECTORS.map((name) => [name, parameter(name)]));
 
 /** @param {import('../lib/client-actions.js').Client} client */
@@ -27,6 +28,7 @@ function sessionRow(client) {
     reconnects: count(client.reconnects),
     id: clientLink(client.id),
     state: sessionStatus(client.id, client.online),
+    offline: client.offline_since && time(client.offline_since),
     username: literal(client.username),
     place: h('div', {}, client.ip, h('div', {}, muted(place(client)))),
     actions: context.isAdmin && !isBridge(client.id) && actions(client.online && disconnectButton(client), banButton(client.id)),
@@ -57,6 +59,14 @@ selectionForm.onchange = selectionForm.onsubmit = (/** @type {Event} */ event) =
   setParameters(Object.fromEntries(SELECTORS.map((name) => [name, field(selectionForm, name).value])));
   sessions.restart();
 };
+
+const pruneForm = optionalForm('#prune');
+if (pruneForm) {
+  onSubmit(pruneForm, async ({ offline_for, match }) => {
+    if (!offline_for && !match) throw new Error('give an age, a pattern, or both');
+    await endSessions({ offline_for, match });
+  });
+}
 
 searchIn(
   sessions,

@@ -2,8 +2,9 @@
 // Retained messages. Every node has all of them, so this node's listing is the cluster's.
 
 import { context, list, path, send } from '../lib/api.js';
+import { deleteRetained } from '../lib/cleanup.js';
 import { find, h } from '../lib/dom.js';
-import { notify, openDialog } from '../lib/forms.js';
+import { notify, onSubmit, openDialog, optionalForm } from '../lib/forms.js';
 import { preview, viewButton } from '../lib/payload.js';
 import { refreshAll } from '../lib/poll.js';
 import { pagedTable, searchIn } from '../lib/table.js';
@@ -37,6 +38,13 @@ function row(message) {
     actions: actions(viewButton('Retained message', message, link('publish', { filter: topic, topic }, 'Watch this topic')), remove),
   };
   return { key: topic, cells };
+}
+
+const pruneForm = optionalForm('#prune');
+if (pruneForm) {
+  onSubmit(pruneForm, async ({ filter }) => {
+    await deleteRetained(filter);
+  });
 }
 
 searchIn(

@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the pruning of offline sessions and that of retained messages share: the time of the preview, the pace and the answer.
+//!
+//! The broker keeps no state between requests. A deletion names the time of its preview, and leaves alone what has changed
+//! since. It works for some seconds, and its caller repeats it until it is complete.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::Extension;
+use corqtt_port::inspect::Refusal;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep_until};
+use utoipa::ToSchema;
+
+use crate::http::error::Failure;
+use crate::http::login::Identity;
+use crate::http::sources::Sources;
+
+/// How many examples a preview has.
+pub(super) const EXAMPLES_MAX: usize = 10;
+/// How long one request goes on deleting. Together with the wait for its last step, that is within a peer's patience.
+const WORK_TIME: Duration = Duration::from_secs(4);
+/// The least time from one deleting step to the next, which keeps the cluster's log and links free for clients.
+const STEP_PERIOD: Duration = Duration::from_millis(20);
+
+/// The result of one request.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Pruned {
+    /// The sessions or messages that this request has deleted.
+    pub(super) deleted: u64,
+    /// If false, repeat the request to delete more.
+    pub(super) complete: bool,
+    #[serde(flatten)]
+    pub(super) gaps: Gaps,
+}
+
+/// What a preview or a deletion has left out.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[schema(as = PruningGaps)]
+pub(crate) struct Gaps {
+    pub(super) missing_nodes: Vec<String>,
+    /// Sentences that say what was left out and why.
+    pub(super) problems: Vec<String>,
+}
+
+/// Spaces the deleting steps of one request, and says when the request is to answer.
+pub(super) struct Pace {
+    ends_at: Instant,
+    next_step_at: Instant,
+}
+
+impl Pace {
+    pub(super) fn begin() -> Self {
+        let now = Instant::now();
+        Self {
+            ends_at: now + WORK_TIME,
+            next_step_at: now,
+        }
+    }
+
+    /// Waits after a step that has deleted something. Returns false if the request's time is over.
+    pub(super) async fn wait_for_next_step(&mut self) -> bool {
+        sleep_until(self.next_step_at).await;
+        let now = Instant::now();
+        self.next_step_at = now + STEP_PERIOD;
+        now < self.ends_at
+    }
+}
+
+/// Runs a deletion to its end even if its caller disconnects, so that the log has its count.
+pub(super) async fn detached(
+    sources: &Arc<Sources>,
+    deletion: impl Future<Output = Pruned> + Send + 'static,
+) -> Result<Pruned, Failure> {
+    let sources = sources.clone();
+    let task = tokio::spawn(async move {
+        let pruned = deletion.await;
+        sources.api.scans.clear();
+        pruned
+    });
+    let stopped = |_| Failure::unavailable("refused", "this node is stopping; ask another node");
+    task.await.map_err(stopped)
+}
+
+/// The caller's name in the log.
+pub(super) fn user_of(identity: Option<Extension<Identity>>) -> String {
+    identity.map_or_else(|| "(loopback)".to_owned(), |identity| identity.0.name)
+}
+
+pub(super) fn format_time(unix_ns: u64) -> String {
+    humantime::format_rfc3339_nanos(UNIX_EPOCH + Duration::from_nanos(unix_ns)).to_string()
+}
+
+/// Reads the parameter `as_of`, as Unix time in nanoseconds.
+pub(super) fn parse_as_of(text: Option<&str>) -> Result<u64, Failure> {
+    let time = text.and_then(|text| humantime::parse_rfc3339(text).ok());
+    let unix = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let unix_ns = unix.and_then(|unix| unix.as_nanos().try_into().ok());
+    unix_ns.ok_or_else(|| {
+        Failure::bad_request("as_of must be the time of a preview; GET this address to get one")
+    })
+}
+
+/// Why a shard has refused a step.
+pub(super) fn refused(refusal: Refusal) -> Failure {
+    let detail = match refusal {
+        Refusal::NoLease => "the node is cut off from its cluster",
+        Refusal::Busy => "too many requests are waiting; try again",
+        Refusal::NotSupported => "retain-available is off; turn it on to delete retained messages",
+        Refusal::Quota | Refusal::BridgeFull => "a store or a link is full; try again",
+    };
+    Failure::unavailable("refused", detail)
+}
