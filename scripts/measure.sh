@@ -22,6 +22,7 @@ cluster handover | cluster.handover     | release files          | sessions with
 cluster history  | clusters.history     | release-broker files patience | memory and disk at rest, after many clients and topics have come and gone
 cluster keeping  | cluster.keeping      | release files          | messages lost, doubled or reordered by each fault (needs root)
 cluster overload | clusters.overload    | release files          | a paused node, a burst, a broadcast, a stalled disk
+cluster pruning  | clusters.pruning     | release-broker files patience | the time to prune retained messages and sessions, beside other clients
 cluster replicas | clusters.replicas    | release files          | the cost of copies, a slow or full follower, a new copy (needs root)
 cluster sizing   | clusters.sizing      | release files          | the cost of a client and a filter, and what ten million clients need
 cluster speed    | clusters.speed       | release files          | the cost of shards, a cluster and a store, for one binary or several

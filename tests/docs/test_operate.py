@@ -108,7 +108,7 @@ def test_a_user_that_is_added_in_the_container_gets_in(tmp_path):
 def test_a_new_cluster_answers_as_the_pages_show(site):
     terminal = site.terminal
     for block in MONITORING["Monitoring"] + MONITORING["Health checks"] + BACKUP["Backup and restore"] + CTL.blocks:
-        terminal.run(block, fails="--remove-retained")
+        terminal.run(block)
     assert site.ctl("retained 'plant/#'") == []
 
     check, _, status = OPERATIONS["Upgrade"]

@@ -28,6 +28,8 @@ CALLS = {
     "POST /api/v1/client/disconnect": ({}, {"id": "device"}),
     "DELETE /api/v1/client/session": ({}, {"id": "sleeper"}),
     "DELETE /api/v1/client/queue": ({}, {"id": "sleeper"}),
+    "DELETE /api/v1/prune/sessions": ({}, {"match": "*", "as_of": "2100-01-01T00:00:00Z"}),
+    "DELETE /api/v1/prune/retained": ({}, {"filter": "#", "as_of": "2100-01-01T00:00:00Z"}),
     "DELETE /api/v1/group/backlog": ({}, {"group": "g", "filter": "kept"}),
     "DELETE /api/v1/mqtt/retained/{topic}": ({}, {}),
     "POST /api/v1/mqtt/message": ({"topic_name": "$tenants/acme/kept", "payload": "new", "retain": True, "qos": 1}, {}),

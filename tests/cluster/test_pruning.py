@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Since when clients are offline, and pruning, across nodes and while one is away."""
+
+from datetime import datetime
+
+import pytest
+
+from api.pruning import RETAINED, SESSIONS, confirm, prune
+from api.routes import CLUSTER, eventually
+from cluster.churn import PAYLOAD, retain_all
+from cluster.sessions import HASTY, admitted, await_adoption, leave, resumed, sleeper
+from cluster.testbed import await_equal_tables
+from harness import V5, V311
+from harness.backup import url
+from harness.ctl import Ctl
+from harness.http import Api
+
+pytestmark = pytest.mark.full
+
+TOMBSTONES_MAX = 131_072
+
+
+def offline(node, **query):
+    """By client id, in the order of the list: the node, and the Unix time at which the client left."""
+    clients = Api(node).get(f"{CLUSTER}/clients", sort="offline", **{"offline_for": "0"} | query)
+    return {each["id"]: (each["node"], datetime.fromisoformat(each["offline_since"]).timestamp()) for each in clients}
+
+
+def await_offline(node, names, age="5ms"):
+    return eventually(lambda: offline(node, offline_for=age), lambda found: set(found) == set(names), f"{names} are away")
+
+
+def retained_count(node):
+    return Api(node).get("/api/v1/mqtt/retained", page_size=1)["total"]
+
+
+@pytest.mark.parametrize("event", ["hand-over", "adoption"])
+def test_the_time_moves_with_a_session_that_never_expires(own_cluster, tmp_path, event):
+    cluster = own_cluster(cluster=dict(HASTY))
+    first, _, last = cluster.nodes
+    old = sleeper(last, "t", V311)
+    _, left_at = await_offline(first, [old], "4s")[old]
+    young = sleeper(first, "t", V311)
+    if event == "adoption":
+        last.kill()
+        await_adoption(cluster, 2)
+    else:
+        Ctl(tmp_path, url(first)).run("remove", "node3", "--wait", "--yes")
+    found = await_offline(first, [old, young])
+    assert list(found) == [old, young]
+    assert found[old][0] != "node3"
+    assert found[old][1] == pytest.approx(left_at, abs=2)
+
+
+def test_sessions_end_on_all_nodes_unless_their_clients_have_returned(own_cluster):
+    cluster = own_cluster()
+    first, second, third = cluster.nodes
+    api = Api(first)
+    names = [sleeper(node, "$share/g/jobs") for node in cluster.nodes for _ in range(2)]
+    assert admitted(first, V5, "publisher", clean=True, block=None)[0].publish("jobs", b"1", qos=1).reason == 0
+    await_offline(first, names)
+    preview = api.get(SESSIONS, match="c*")
+    assert (preview["count"], preview["groups"]) == (6, [{"group": "g", "filter": "jobs", "backlog": 1}])
+    assert {each["node"] for each in preview["examples"]} == {"node1", "node2", "node3"}
+    back = resumed(third, V5, names[0])
+    assert back.expect_message().payload == b"1"
+    leave(resumed(first, V5, names[2]))
+    assert confirm(api, SESSIONS, preview, match="c*")["deleted"] == 4
+    assert list(offline(second)) == [names[2]]
+    back.expect_alive()
+    assert not admitted(first, V5, names[5])[1].resumed
+
+
+def test_a_node_that_misses_the_preview_keeps_its_sessions(own_cluster, tmp_path):
+    cluster = own_cluster(cluster={"replicas": 1})
+    first = cluster.nodes[0]
+    names = [sleeper(node, "t") for node in cluster.nodes]
+    await_offline(first, names)
+    cluster.nodes[2].stop()
+    eventually(lambda: Api(first).get(SESSIONS, match="*")["missing_nodes"], ["node3"].__eq__, "the others have a lease")
+    done = Ctl(tmp_path, url(first)).run("sessions", "prune", "--match=*", "--yes", status=7)
+    assert "ended 2 offline sessions" in done.stdout
+    assert "the sessions of node3" in done.stderr
+    cluster.bring_back(2)
+    await_offline(first, names[2:])
+    skipping = prune(Api(first), SESSIONS, match="*", skip_nodes="node3")
+    assert (skipping["deleted"], skipping["missing_nodes"]) == (0, ["node3"])
+
+    # a node does not bring back the sessions that it has ended
+    eventually(lambda: Api(first).get(SESSIONS, match="*")["count"], (1).__eq__, "node3 has a lease")
+    assert prune(Api(first), SESSIONS, match="*")["deleted"] == 1
+    cluster.nodes[2].kill()
+    cluster.bring_back(2)
+    cluster.await_ready()
+    assert Api(cluster.nodes[2]).get("/api/v1/mqtt/clients")["total"] == 0
+
+
+@pytest.mark.parametrize(("shards", "count"), [(1, 100_000), (2, 140_000)])
+def test_a_node_that_was_away_brings_no_pruned_retained_message_back(own_cluster, shards, count):
+    """The messages are fresh and the others restart, so only tombstones can keep the messages out."""
+    cluster = own_cluster(shards=shards)
+    retain_all(cluster, "old", count, PAYLOAD)
+    await_equal_tables(cluster)
+    cluster.nodes[2].kill()
+    api = Api(cluster.nodes[0])
+    eventually(lambda: api.request("GET", RETAINED, filter="none").json.get("missing_nodes"), ["node3"].__eq__, "a lease")
+    cluster.await_ready(0, 1)
+    pruned = prune(api, RETAINED, filter="old/#")
+    assert (pruned["deleted"], pruned["missing_nodes"]) == (min(count, TOMBSTONES_MAX), ["node3"])
+    assert any("can remember no more" in problem for problem in pruned["problems"]) == (count > TOMBSTONES_MAX)
+    for node in cluster.nodes[:2]:
+        node.kill()
+    cluster.bring_back(0, 1, 2)
+    cluster.await_ready()
+    await_equal_tables(cluster)
+    left = count - pruned["deleted"]
+    assert [retained_count(node) for node in cluster.nodes] == [left] * 3
+    assert prune(Api(cluster.nodes[2]), RETAINED, filter="old/#")["deleted"] == left
