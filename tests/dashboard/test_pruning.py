@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ending offline sessions and deleting retained messages in bulk."""
 
+import pytest
 from playwright.sync_api import expect
 
 from cluster.churn import publish_all
@@ -10,6 +11,7 @@ from harness import V5
 from harness.wire import opened, persistent
 
 
+@pytest.mark.full
 def test_sessions_and_retained_messages_are_previewed_and_deleted(page, spawn):
     node = spawn()
     for name in (f"old-{MARKUP}", "stays"):

@@ -20,7 +20,6 @@ pub(super) fn clients(context: &Context) -> Page {
     let columns = [
         ("id", "Client id", ""),
         ("state", "State", ""),
-        ("offline", "Offline since", "wide"),
         ("username", "User", "wide"),
         ("place", "Address", "wide"),
         ("received_rate", "From client", "end wide"),

@@ -9,7 +9,7 @@ import { find, h, render } from '../lib/dom.js';
 import { bytes, count, rate } from '../lib/format.js';
 import { field, onSubmit, optionalForm, parameter, setParameters } from '../lib/forms.js';
 import { MERGED_ROWS_MAX, pageOf, pagedTable, searchIn } from '../lib/table.js';
-import { actions, link, literal, muted, time } from '../lib/widgets.js';
+import { actions, lines, link, literal, muted, time } from '../lib/widgets.js';
 
 const selectionForm = find('#selection');
 const SELECTORS = ['sort', 'state', 'offline_for', 'address', ...(context.isCluster ? ['node'] : [])];
@@ -27,8 +27,7 @@ function sessionRow(client) {
     refused: count(client.refused),
     reconnects: count(client.reconnects),
     id: clientLink(client.id),
-    state: sessionStatus(client.id, client.online),
-    offline: client.offline_since && time(client.offline_since),
+    state: lines(sessionStatus(client.id, client.online), client.offline_since && h('span', { class: 'muted' }, 'since ', time(client.offline_since))),
     username: literal(client.username),
     place: h('div', {}, client.ip, h('div', {}, muted(place(client)))),
     actions: context.isAdmin && !isBridge(client.id) && actions(client.online && disconnectButton(client), banButton(client.id)),
