@@ -17,7 +17,8 @@ from harness.http import Api
 
 pytestmark = pytest.mark.full
 
-TOMBSTONES_MAX = 131_072
+# With this root, the key of a tombstone has 4 KiB, so a node remembers 4,096 of them.
+LONG_ROOT = "x" * 4066
 
 
 def offline(node, **query):
@@ -95,19 +96,24 @@ def test_a_node_that_misses_the_preview_keeps_its_sessions(own_cluster, tmp_path
     assert Api(cluster.nodes[2]).get("/api/v1/mqtt/clients")["total"] == 0
 
 
-@pytest.mark.parametrize(("shards", "count"), [(1, 100_000), (2, 140_000)])
-def test_a_node_that_was_away_brings_no_pruned_retained_message_back(own_cluster, shards, count):
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize(
+    ("shards", "root", "count", "remembered"),
+    [(1, "old", 100_000, 100_000), (1, LONG_ROOT, 4000, 4000), (2, LONG_ROOT, 5000, 4096)],
+    ids=["many", "long", "beyond-the-limit"],
+)
+def test_a_node_that_was_away_brings_no_pruned_retained_message_back(own_cluster, shards, root, count, remembered):
     """The messages are fresh and the others restart, so only tombstones can keep the messages out."""
-    cluster = own_cluster(shards=shards)
-    retain_all(cluster, "old", count, PAYLOAD)
+    cluster = own_cluster(shards=shards, cluster={"replicas": 1})
+    retain_all(cluster, root, count, PAYLOAD)
     await_equal_tables(cluster)
     cluster.nodes[2].kill()
     api = Api(cluster.nodes[0])
     eventually(lambda: api.request("GET", RETAINED, filter="none").json.get("missing_nodes"), ["node3"].__eq__, "a lease")
     cluster.await_ready(0, 1)
-    pruned = prune(api, RETAINED, filter="old/#")
-    assert (pruned["deleted"], pruned["missing_nodes"]) == (min(count, TOMBSTONES_MAX), ["node3"])
-    assert any("can remember no more" in problem for problem in pruned["problems"]) == (count > TOMBSTONES_MAX)
+    pruned = prune(api, RETAINED, filter="#")
+    assert (pruned["deleted"], pruned["missing_nodes"]) == (remembered, ["node3"])
+    assert any("can remember no more" in problem for problem in pruned["problems"]) == (count > remembered)
     for node in cluster.nodes[:2]:
         node.kill()
     cluster.bring_back(0, 1, 2)
@@ -115,4 +121,4 @@ def test_a_node_that_was_away_brings_no_pruned_retained_message_back(own_cluster
     await_equal_tables(cluster)
     left = count - pruned["deleted"]
     assert [retained_count(node) for node in cluster.nodes] == [left] * 3
-    assert prune(Api(cluster.nodes[2]), RETAINED, filter="old/#")["deleted"] == left
+    assert prune(Api(cluster.nodes[2]), RETAINED, filter="#")["deleted"] == left

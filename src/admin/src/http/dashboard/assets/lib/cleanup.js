@@ -42,7 +42,7 @@ export async function deleteRetained(filter, tenant = context.tenant) {
     noun: 'retained message',
     verbs: ['Delete', 'Deleted'],
     describe: (/** @type {Preview & {bytes: number, examples: string[]}} */ preview) => [
-      h('p', {}, 'The filter ', literal(filter), ` matches ${bytes(preview.bytes)}:`),
+      h('p', {}, 'These match ', literal(filter), `, and take ${bytes(preview.bytes)}:`),
       exampleList(preview.examples.map((topic) => [literal(topic)]), preview.count),
       h('p', {}, 'Their values are lost on all nodes. Subscribers, bridges and sinks are not told. A message published from now on is kept.'),
     ],

@@ -27,7 +27,7 @@ function sessionRow(client) {
     refused: count(client.refused),
     reconnects: count(client.reconnects),
     id: clientLink(client.id),
-    state: lines(sessionStatus(client.id, client.online), client.offline_since && h('span', { class: 'muted' }, 'since ', time(client.offline_since))),
+    state: lines(sessionStatus(client.id, client.online), client.offline_since && h('span', { class: 'muted' }, 'since\u00a0', time(client.offline_since))),
     username: literal(client.username),
     place: h('div', {}, client.ip, h('div', {}, muted(place(client)))),
     actions: context.isAdmin && !isBridge(client.id) && actions(client.online && disconnectButton(client), banButton(client.id)),
