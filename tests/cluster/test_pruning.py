@@ -10,7 +10,7 @@ from api.routes import CLUSTER, eventually
 from cluster.churn import PAYLOAD, retain_all
 from cluster.sessions import HASTY, admitted, await_adoption, leave, resumed, sleeper
 from cluster.testbed import await_equal_tables
-from harness import V5, V311
+from harness import LARGE_DEADLINE, V5, V311, Deadline
 from harness.backup import url
 from harness.ctl import Ctl
 from harness.http import Api
@@ -117,8 +117,11 @@ def test_a_node_that_was_away_brings_no_pruned_retained_message_back(own_cluster
     for node in cluster.nodes[:2]:
         node.kill()
     cluster.bring_back(0, 1, 2)
-    cluster.await_ready()
+    left, deadline = count - pruned["deleted"], Deadline("node3 has caught up", LARGE_DEADLINE)
+    while (counts := [retained_count(node) for node in cluster.nodes]) != [left] * 3:
+        assert counts[:2] == [left] * 2, "a message has come back"
+        deadline.pause()
     await_equal_tables(cluster)
-    left = count - pruned["deleted"]
     assert [retained_count(node) for node in cluster.nodes] == [left] * 3
+    cluster.await_ready()
     assert prune(Api(cluster.nodes[2]), RETAINED, filter="#")["deleted"] == left

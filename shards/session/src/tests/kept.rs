@@ -413,7 +413,7 @@ fn a_restored_session_expires_as_if_it_had_been_there() {
 #[test]
 fn a_session_that_never_expires_knows_when_its_client_left_even_before_the_boot() {
     const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
-    let at = |mono_ms| crate::Now {
+    let at = |mono_ms| Now {
         mono_ms,
         wall_ms: 0,
     };
