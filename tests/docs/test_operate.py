@@ -115,6 +115,9 @@ def test_a_new_cluster_answers_as_the_pages_show(site):
     server = site.terminal_on(1)
     server.run(PACKAGE)
     server.run(check)
+    deadline = Deadline("the nodes have compared the users that the setup has added")
+    while "it differs from" in site.run("corqtt ctl status --wait"):
+        deadline.pause()
     terminal.run(status)
 
     for block in TROUBLESHOOTING["Troubleshooting"]:
