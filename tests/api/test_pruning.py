@@ -13,7 +13,7 @@ import yaml
 from api.pruning import RETAINED, SESSIONS, client_ids, confirm, prune, topics
 from api.routes import MQTT, eventually
 from bridges.brokers import bridge, rule
-from cluster.churn import publish_all
+from cluster.churn import PACKETS_AT_ONCE, publish_all
 from cluster.sessions import leave
 from harness import DEADLINE, V5, V311
 from harness.backup import Operator, url
@@ -42,7 +42,8 @@ def abandon(node, client_id, *filters, version=V311):
 
 def retain(node, *names, payload=b"old"):
     wire, _ = opened(node)
-    publish_all(wire, names, payload, retain=True)
+    for first in range(0, len(names), PACKETS_AT_ONCE):
+        publish_all(wire, names[first : first + PACKETS_AT_ONCE], payload, retain=True)
     leave(wire)
 
 
@@ -243,8 +244,7 @@ def test_a_deletion_needs_a_preview_and_an_admin_and_is_logged(spawn, tmp_path):
 @pytest.mark.full
 def test_a_deletion_whose_caller_hangs_up_is_logged_and_can_be_repeated(node):
     api, count = Api(node), 20_000
-    for first in range(0, count, 500):
-        retain(node, *(f"old/{number}" for number in range(first, first + 500)))
+    retain(node, *(f"old/{number}" for number in range(count)))
     preview = api.get(RETAINED, filter="#")
     with contextlib.closing(api.connect()) as connection:
         connection.request("DELETE", f"{RETAINED}?filter=%23&as_of={preview['as_of']}")

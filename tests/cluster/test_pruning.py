@@ -19,6 +19,7 @@ pytestmark = pytest.mark.full
 
 # With this root, the key of a tombstone has 4 KiB, so a node remembers 4,096 of them.
 LONG_ROOT = "x" * 4066
+OWN_TOMBSTONES_MAX = 4
 
 
 def offline(node, **query):
@@ -99,7 +100,7 @@ def test_a_node_that_misses_the_preview_keeps_its_sessions(own_cluster, tmp_path
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     ("shards", "root", "count", "remembered"),
-    [(1, "old", 100_000, 100_000), (1, LONG_ROOT, 4000, 4000), (2, LONG_ROOT, 5000, 4096)],
+    [(1, "old", 100_000, 131_072), (1, LONG_ROOT, 4000, 4096), (2, LONG_ROOT, 5000, 4096)],
     ids=["many", "long", "beyond-the-limit"],
 )
 def test_a_node_that_was_away_brings_no_pruned_retained_message_back(own_cluster, shards, root, count, remembered):
@@ -112,7 +113,9 @@ def test_a_node_that_was_away_brings_no_pruned_retained_message_back(own_cluster
     eventually(lambda: api.request("GET", RETAINED, filter="none").json.get("missing_nodes"), ["node3"].__eq__, "a lease")
     cluster.await_ready(0, 1)
     pruned = prune(api, RETAINED, filter="#")
-    assert (pruned["deleted"], pruned["missing_nodes"]) == (remembered, ["node3"])
+    assert pruned["missing_nodes"] == ["node3"]
+    # the broker's own topics can take some of the room: it clears the name of the leader during an election
+    assert min(count, remembered - OWN_TOMBSTONES_MAX) <= pruned["deleted"] <= min(count, remembered)
     assert any("can remember no more" in problem for problem in pruned["problems"]) == (count > remembered)
     for node in cluster.nodes[:2]:
         node.kill()
