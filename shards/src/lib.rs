@@ -103,6 +103,8 @@ pub use observe::probe::{ClientHistory, Overlap, RetainedSlice};
 pub use observe::probe::{
     ClientReport, Measure, Purged, QueuePage, Ranking, Rebalancing, Subscriber, Tapped,
 };
+#[doc(hidden)]
+pub use observe::pruning::{Glob, OfflineSession, RetainedPruning, RetainedStep, SessionPruning};
 pub use observe::topic_rates::TopicRate;
 pub use observe::trace::{Trace, TraceEvent, TraceOptions};
 pub use persist::commit_delay::COMMIT_HOLD_MAX;

@@ -108,13 +108,16 @@ def test_a_user_that_is_added_in_the_container_gets_in(tmp_path):
 def test_a_new_cluster_answers_as_the_pages_show(site):
     terminal = site.terminal
     for block in MONITORING["Monitoring"] + MONITORING["Health checks"] + BACKUP["Backup and restore"] + CTL.blocks:
-        terminal.run(block, fails="--remove-retained")
+        terminal.run(block)
     assert site.ctl("retained 'plant/#'") == []
 
     check, _, status = OPERATIONS["Upgrade"]
     server = site.terminal_on(1)
     server.run(PACKAGE)
     server.run(check)
+    deadline = Deadline("the nodes have compared the users that the setup has added")
+    while "it differs from" in site.run("corqtt ctl status --wait"):
+        deadline.pause()
     terminal.run(status)
 
     for block in TROUBLESHOOTING["Troubleshooting"]:
