@@ -192,6 +192,15 @@ def test_removing_a_retained_message_tells_no_subscriber(api, mqtt5):
     assert client.receive().payload == b"next"
 
 
+def test_all_retained_messages_of_a_filter_come_in_one_answer(api, mqtt5):
+    client, topics = mqtt5.connect(), [mqtt5.topic(f"{number:03}") for number in range(150)]
+    for topic in topics:
+        client.publish(topic, b"line\n" * 100, qos=1, retain=True)
+    answer = api.request("GET", f"{MQTT}/retained", search=mqtt5.topic("#"), format="ndjson")
+    assert answer.headers.get_all("Content-Type") == ["application/x-ndjson"]
+    assert [json.loads(line)["topic"] for line in answer.body.splitlines()] == topics
+
+
 def test_what_was_answered_survives_a_kill(spawn, tmp_path):
     settings = {"arguments": store_flags("redb", tmp_path / "store"), "shards": 2}
     broker = spawn(**settings)

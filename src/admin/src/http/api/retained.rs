@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use axum::Json;
+use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use corqtt_codec::{Message, QoS};
 use corqtt_shards::Probe;
-use serde::Serialize;
-use utoipa::ToSchema;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
 use super::local::membership::own_name;
 use super::local::publish::{check_topic, submit};
@@ -19,15 +20,39 @@ use super::peers;
 use super::statistics::ONLINE;
 use super::stream::{self, JsonWriter};
 use crate::http::error::{Answer, Failure};
-use crate::http::extract::PathParts;
+use crate::http::extract::{Params, PathParts};
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Format {
+    /// `ndjson`: all matches in place of a page, one on each line.
+    format: Option<String>,
+}
+
 /// The retained messages of this node in topic order, without `$SYS`. `search` is a part of the topic, or a topic filter.
-#[utoipa::path(get, path = "/api/v1/mqtt/retained", tag = "retained", params(Scoped, Paging), responses((status = OK, body = Page<Retained>)))]
-pub(super) async fn list(Scoped(sources): Scoped, paging: Paging) -> Answer<Page<Retained>> {
-    let found = RETAINED.ask_here(&sources, &paging.window()).await?;
-    Ok(Json(paging.page(found)))
+#[utoipa::path(get, path = "/api/v1/mqtt/retained", tag = "retained", params(Scoped, Paging, Format), responses((status = OK, body = Page<Retained>)))]
+pub(super) async fn list(
+    Scoped(sources): Scoped,
+    paging: Paging,
+    Params(Format { format }): Params<Format>,
+) -> Result<Response, Failure> {
+    if format.as_deref() != Some("ndjson") {
+        let found = RETAINED.ask_here(&sources, &paging.window()).await?;
+        return Ok(Json(paging.page(found)).into_response());
+    }
+    let write = move |mut out: JsonWriter| async move {
+        let node = own_name(&sources);
+        let mut merge = Merge::new(&sources, &paging.window().search);
+        while let Some(message) = merge.next(&sources).await? {
+            out.line(&Retained::new(&message, &sources.scope, &node))
+                .await?;
+        }
+        Ok(out)
+    };
+    let lines = stream::respond(stream::chunks(write)).await?;
+    Ok(([(CONTENT_TYPE, "application/x-ndjson")], lines).into_response())
 }
 
 #[derive(Debug, Serialize, ToSchema)]
