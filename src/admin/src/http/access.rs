@@ -14,11 +14,13 @@ use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION, ORIGIN, WWW_AUTHENTICATE};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode};
+use axum::http::uri::PathAndQuery;
+use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use corqtt_settings::{Host, HttpSettings, LoginSettings};
 use futures_util::StreamExt;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::caller::{self, Credential, Remote};
 use super::cors::Cors;
@@ -152,8 +154,16 @@ fn forbidden(detail: &str) -> Failure {
     Failure::new(StatusCode::FORBIDDEN, "forbidden", detail)
 }
 
-fn redirect(path: &'static str) -> Response {
-    (StatusCode::FOUND, [(LOCATION, path)]).into_response()
+/// Sends a browser to the form at `path`, whose script opens the page `wanted` afterwards.
+fn redirect(path: &str, wanted: &Uri) -> Response {
+    let location = match wanted.path_and_query().map(PathAndQuery::as_str) {
+        None | Some("/" | "/dashboard" | "/dashboard/") => path.to_owned(),
+        Some(next) => format!(
+            "{path}?next={}",
+            utf8_percent_encode(next, NON_ALPHANUMERIC)
+        ),
+    };
+    (StatusCode::FOUND, [(LOCATION, location)]).into_response()
 }
 
 pub(super) async fn check(
@@ -192,14 +202,14 @@ async fn pass(
     let (need, kind) = row.unwrap_or((Need::Statistics, Kind::Released));
     let identity = match access.judge(sources, &parts, remote, (need, kind)).await {
         Ok(identity) => identity,
-        Err(_) if kind == Kind::Page => return redirect("/dashboard/login"),
+        Err(_) if kind == Kind::Page => return redirect("/dashboard/login", &parts.uri),
         Err(failure) => return failure.into_response(),
     };
     if let Some(identity) = &identity
         && let Err(why) = need.check(identity)
     {
         return match kind {
-            Kind::Page if identity.must_change => redirect("/dashboard/profile"),
+            Kind::Page if identity.must_change => redirect("/dashboard/profile", &parts.uri),
             _ => forbidden(why).into_response(),
         };
     }
@@ -278,7 +288,7 @@ struct ChangeLine {
     user: Option<String>,
     remote: Remote,
     method: Method,
-    uri: axum::http::Uri,
+    uri: Uri,
     status: Option<StatusCode>,
 }
 

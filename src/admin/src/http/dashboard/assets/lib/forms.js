@@ -10,6 +10,9 @@ let noticeTimer = 0;
 /** @param {string} name a query parameter of the page's address */
 export const parameter = (name) => new URLSearchParams(location.search).get(name) ?? '';
 
+/** The page that was asked for before a login. It is one of the dashboard's, so that a link cannot lead to another site. */
+export const nextPage = () => (/^\/dashboard\/[a-z-]+(\?|$)/.test(parameter('next')) ? parameter('next') : undefined);
+
 /**
  * Records the view in the page's address, so that it can be reloaded and shared.
  * @param {import('./api.js').Query} changes
