@@ -21,7 +21,7 @@ acl:
   "plant/#": 3
 """
 PAGES = ("bridges", "overview", "nodes", "clients", "subscriptions", "retained", "publish", "auth", "acl", "profile")
-PAGES += ("traces", "topics", "bans", "system", "webhooks", "dead-letters", "groups")
+PAGES += ("traces", "topics", "bans", "system", "webhooks", "dead-letters", "tree", "groups")
 ADMINISTRATIVE_ACTION, BANNED = 0x98, 0x8A
 
 
@@ -104,7 +104,7 @@ def publish_and_watch(page, home, client):
     visit(page, home, "subscriptions")
     expect(row(page, "Filters", "plant/#").get_by_role("cell", name="1", exact=True)).to_be_visible()
     press(page, "Levels below plant")
-    expect(page.get_by_role("region", name="Topic tree")).to_contain_text(MARKUP)
+    expect(page.get_by_role("region", name="Filters by level")).to_contain_text(MARKUP)
     visit(page, home, "retained")
     confirm(page, row(page, "Messages", f"sent {MARKUP}"), "Delete")
     expect(page.get_by_text("No message is retained")).to_be_visible()

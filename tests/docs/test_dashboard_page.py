@@ -25,7 +25,8 @@ def test_the_printed_password_opens_the_dashboard(checkout):
 def test_the_page_names_pages_buttons_and_charts_that_exist():
     sources = "".join(path.read_text() for path in (ROOT / "src/admin/src/http/dashboard").rglob("*.*"))
     text = DASHBOARD.page.path.read_text()
-    rows = re.findall(r"^\| (?!Chart |Page )([^|]+) \|", text, re.MULTILINE)
+    tables = re.findall(r"^\| (?:Chart|Page) \|.*\n((?:\|.*\n)+)", text, re.MULTILINE)
+    rows = re.findall(r"^\| ([^|]+) \|", "".join(tables), re.MULTILINE)
     names = {*re.findall(r"\*\*(.+?)\*\*", text), *", ".join(rows).split(", ")}
     assert len(names) > 20
     assert {name for name in names if not re.search(f"[\"']{name}[\"',]", sources)} == set()

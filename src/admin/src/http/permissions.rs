@@ -94,6 +94,7 @@ const ROWS: &[Row] = {
         ("GET",         "/dashboard/subscriptions",            Read,       Page),
         ("GET",         "/dashboard/groups",                   Read,       Page),
         ("GET",         "/dashboard/topics",                   Read,       Page),
+        ("GET",         "/dashboard/tree",                     Read,       Page),
         ("GET",         "/dashboard/traces",                   Read,       Page),
         ("GET",         "/dashboard/bans",                     Read,       Page),
         ("GET",         "/dashboard/system",                   Read,       Page),

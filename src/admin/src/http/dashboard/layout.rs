@@ -50,6 +50,7 @@ const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
             ("nodes", "Nodes"),
             ("clients", "Clients"),
             ("traces", "Traces"),
+            ("tree", "Topic tree"),
             ("topics", "Topics"),
             ("subscriptions", "Subscriptions"),
             ("groups", "Groups"),
@@ -78,9 +79,10 @@ const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
 ];
 
 /// The pages that can show one tenant.
-const OF_TENANT: [&str; 9] = [
+const OF_TENANT: [&str; 10] = [
     "clients",
     "traces",
+    "tree",
     "topics",
     "subscriptions",
     "groups",

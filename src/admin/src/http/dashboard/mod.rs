@@ -6,6 +6,7 @@ mod client_pages;
 mod group_pages;
 mod layout;
 mod pages;
+mod tree_page;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,6 +47,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .route("/dashboard/traces", page(client_pages::traces))
         .route("/dashboard/bans", page(client_pages::bans))
         .route("/dashboard/topics", page(pages::topics))
+        .route("/dashboard/tree", page(tree_page::tree))
         .route("/dashboard/system", page(pages::system))
         .route("/dashboard/subscriptions", page(pages::subscriptions))
         .route("/dashboard/groups", page(group_pages::groups))

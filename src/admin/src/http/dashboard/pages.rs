@@ -214,8 +214,8 @@ pub(super) fn subscriptions(context: &Context) -> Page {
                 (search("Search filters"))
                 (table("filters", "Filters", &columns))
             }
-            section id="topics" class="panel" aria-label="Topic tree" {
-                header { h2 { "Topic tree" } span class="muted" { "filters and retained topics" } }
+            section id="topics" class="panel" aria-label="Filters by level" {
+                header { h2 { "Filters by level" } span class="muted" { "with the retained topics" } }
                 (error())
                 p class="partial" role="status" {}
                 ul class="tree" {}
@@ -250,19 +250,7 @@ pub(super) fn publish(context: &Context) -> Page {
     ];
     let content = html! {
         div class="columns" {
-            @if context.is_admin {
-                form id="publish" class="panel stack" method="post" {
-                    h2 { "Publish a message" }
-                    (text("Topic", "topic", "plant/line-1/command"))
-                    label { "Payload" textarea name="payload" rows="4" spellcheck="false" {} }
-                    div class="inline" {
-                        (select("QoS", "qos", &[("0", "0"), ("1", "1"), ("2", "2")]))
-                        (select("Encoding", "encoding", &[("", "Text"), ("base64", "Base64")]))
-                        label class="check" { input type="checkbox" name="retain"; "Retain" }
-                    }
-                    (submit("Publish"))
-                }
-            }
+            @if context.is_admin { (publish_form()) }
             form id="subscribe" class="panel stack" {
                 h2 { "Watch live" }
                 (text("Filter", "filter", "plant/#"))
@@ -277,6 +265,23 @@ pub(super) fn publish(context: &Context) -> Page {
         (table("messages", "Live messages", &columns))
     };
     Page::new("publish", "Publish and subscribe", content)
+}
+
+/// For `lib/publish-form.js`.
+pub(super) fn publish_form() -> Markup {
+    html! {
+        form id="publish" class="panel stack" method="post" {
+            h2 { "Publish a message" }
+            (text("Topic", "topic", "plant/line-1/command"))
+            label { "Payload" textarea name="payload" rows="4" spellcheck="false" {} }
+            div class="inline" {
+                (select("QoS", "qos", &[("0", "0"), ("1", "1"), ("2", "2")]))
+                (select("Encoding", "encoding", &[("", "Text"), ("base64", "Base64")]))
+                label class="check" { input type="checkbox" name="retain"; "Retain" }
+            }
+            (submit("Publish"))
+        }
+    }
 }
 
 pub(super) fn dead_letters(context: &Context) -> Page {

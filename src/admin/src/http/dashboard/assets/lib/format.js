@@ -53,6 +53,9 @@ export const toDate = (time) => new Date(typeof time === 'number' ? time * 1000 
 /** @param {Date} date */
 export const clock = (date) => CLOCK.format(date);
 
+/** @param {Date} date */
+export const calendarDay = (date) => DAY.format(date);
+
 /** @param {Date} date shown in local time, with the day unless it is today */
 export function moment(date) {
   const day = DAY.format(date);

@@ -6,23 +6,34 @@ import { bytes, cut } from './format.js';
 import { openDialog } from './forms.js';
 import { actions, button, literal, muted, tag } from './widgets.js';
 
-/** @typedef {{topic: string | null, payload_base64: string, payload_bytes: number}} Message */
+/** @typedef {{payload_base64: string, payload_bytes: number}} Payload `payload_base64` may have only the beginning. */
+/** @typedef {Payload & {topic: string | null}} Message */
 
+/** How much a page keeps of each payload that it collects: 64 KiB and two bytes. */
+const KEPT_BASE64_MAX = 87_384;
 const PREVIEW_BYTES = 120;
 const HEX_BYTES_MAX = 65_536;
 const HEX_LINE_BYTES = 8;
 const JSON_DEPTH_MAX = 20;
 
 /**
- * @param {Message} message
+ * The part of a payload that a page keeps, in base64. It is encoded anew, because a slice would keep the whole in memory.
+ * @param {Payload} payload
+ */
+export const beginningOf = ({ payload_base64: whole }) => (whole.length > KEPT_BASE64_MAX ? btoa(atob(whole.slice(0, KEPT_BASE64_MAX))) : whole);
+
+/**
+ * @param {Payload} payload
  * @param {number} bytesMax
  */
-const decode = ({ payload_base64 }, bytesMax) =>
-  Uint8Array.from(atob(payload_base64.slice(0, 4 * Math.ceil(bytesMax / 3))), (character) => character.charCodeAt(0));
+function decode({ payload_base64 }, bytesMax) {
+  const characters = atob(payload_base64.slice(0, 4 * Math.ceil(bytesMax / 3)));
+  return new Uint8Array(characters.length).map((_, at) => characters.charCodeAt(at));
+}
 
 /**
  * @param {Uint8Array} data
- * @param {Message} message if `data` is only its beginning, that may end within a character
+ * @param {Payload} message if `data` is only its beginning, that may end within a character
  */
 const asText = (data, message) => new TextDecoder().decode(data, { stream: data.length < message.payload_bytes });
 
@@ -43,16 +54,21 @@ function hexDump(data) {
   return lines.join('\n') + (data.length > HEX_BYTES_MAX ? '\n…' : '');
 }
 
-/**
- * Indents the tokens as they are. `JSON.stringify` would round large numbers and drop repeated keys.
- * @param {string} text
- */
-function asJson(text) {
+/** @param {string} text */
+export function isJson(text) {
   try {
     JSON.parse(text);
+    return true;
   } catch {
-    return undefined;
+    return false;
   }
+}
+
+/**
+ * Indents the tokens as they are. `JSON.stringify` would round large numbers and drop repeated keys.
+ * @param {string} text valid JSON
+ */
+function indentJson(text) {
   let depth = 0;
   const newline = (change = 0) => `\n${'  '.repeat(Math.min((depth += change), JSON_DEPTH_MAX))}`;
   return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
@@ -65,7 +81,7 @@ function asJson(text) {
 
 /**
  * The beginning of a payload, for a table.
- * @param {Message} message
+ * @param {Payload} message
  */
 export function preview(message) {
   const data = decode(message, PREVIEW_BYTES);
@@ -75,24 +91,51 @@ export function preview(message) {
 }
 
 /**
+ * @param {Payload} payload
+ * @returns {string | undefined} nothing for a binary payload, or the mere beginning of one
+ */
+export function textOf(payload) {
+  const data = decode(payload, Infinity);
+  const text = asText(data, payload);
+  return data.length < payload.payload_bytes || isBinary(text) ? undefined : text;
+}
+
+/**
+ * @param {Payload} payload
+ * @returns {{formats: Record<string, () => string>, best: string}} the ways to show it by name, and the name that suits it
+ */
+export function formatsOf(payload) {
+  const data = decode(payload, Infinity);
+  const text = asText(data, payload);
+  const isValid = isJson(text);
+  const whyNot = data.length < payload.payload_bytes ? 'The beginning alone is not valid JSON.' : 'This is not valid JSON.';
+  const formats = { Text: () => text, JSON: () => (isValid ? indentJson(text) : whyNot), Hex: () => hexDump(data) };
+  return { formats, best: isBinary(text) ? 'Hex' : isValid && /^\s*[[{]/.test(text) ? 'JSON' : 'Text' };
+}
+
+/** @param {Payload} payload */
+export const isWhole = ({ payload_base64, payload_bytes }) => atob(payload_base64).length === payload_bytes;
+
+/** @param {Payload} payload */
+export function sizeText({ payload_base64, payload_bytes }) {
+  const kept = atob(payload_base64).length;
+  return kept < payload_bytes ? `first ${bytes(kept)} of ${bytes(payload_bytes)}` : bytes(kept);
+}
+
+/**
  * @param {string} title
  * @param {Message} message
  * @param {import('./dom.js').Child} [footer]
  */
 export const viewButton = (title, message, footer) =>
   button('View', () => {
-    const data = decode(message, Infinity);
-    const text = asText(data, message);
-    const json = asJson(text);
-    const views = new Map(Object.entries({ Text: text, JSON: json ?? 'This is not valid JSON.', Hex: hexDump(data) }));
-    const size = data.length < message.payload_bytes ? `first ${bytes(data.length)} of ${bytes(message.payload_bytes)}` : bytes(data.length);
+    const { formats, best } = formatsOf(message);
     const content = h('div', { class: 'stack' });
     /** @param {string} chosen */
     function show(chosen) {
-      const choices = [...views.keys()].map((name) => button(name, () => show(name), { 'aria-pressed': String(name === chosen) }));
-      render(content, h('div', { class: 'toolbar' }, actions(...choices), muted(size)), h('pre', { tabindex: 0 }, views.get(chosen)));
+      const choices = Object.keys(formats).map((name) => button(name, () => show(name), { 'aria-pressed': String(name === chosen) }));
+      render(content, h('div', { class: 'toolbar' }, actions(...choices), muted(sizeText(message))), h('pre', { tabindex: 0 }, formats[chosen]()));
     }
-    if (isBinary(text)) show('Hex');
-    else show(json?.includes('\n') ? 'JSON' : 'Text');
+    show(best);
     openDialog({ title, body: [literal(message.topic ?? '', Infinity), content, footer] });
   });

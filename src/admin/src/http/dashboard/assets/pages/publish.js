@@ -1,21 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 // Publishes a message, and shows the messages of a filter as they arrive.
 
-import { ApiError, explain, request, send, url } from '../lib/api.js';
+import { explain } from '../lib/api.js';
 import { clientLink } from '../lib/client-actions.js';
 import { find, h, render } from '../lib/dom.js';
 import { count, plural } from '../lib/format.js';
-import { field, notify, onSubmit, optionalForm, parameter, setParameters } from '../lib/forms.js';
-import { preview, viewButton } from '../lib/payload.js';
+import { field, onSubmit, parameter, setParameters } from '../lib/forms.js';
+import { beginningOf, preview, viewButton } from '../lib/payload.js';
+import { setPublishTopic } from '../lib/publish-form.js';
+import { follow } from '../lib/stream.js';
 import { fillTable } from '../lib/table.js';
 import { literal, muted, status, tag, time } from '../lib/widgets.js';
 
-/** @typedef {import('../lib/payload.js').Message & {topic: string, qos: number, retain: boolean, time: string, client_id?: string}} Message */
+/** @typedef {import('../lib/stream.js').LiveMessage} Message */
 
 const MESSAGES_MAX = 200;
-const BASE64_MAX = 65_536;
 const DRAW_MS = 100;
-const RECONNECT_MS = 2000;
 
 const subscribeForm = find('#subscribe');
 /** @type {{key: string, entry: Message | {gap: string, time: string}}[]} newest first */
@@ -57,43 +57,26 @@ function draw() {
   render(find('#messages .partial'), skipped > 0 && `${count(skipped)} skipped: messages came faster than this page read them.`);
 }
 
-/** @param {string} event one server-sent event, without its closing blank line */
-function handle(event) {
-  const [, kind, data] = /^event: (\w+)\ndata: (.*)$/s.exec(event) ?? [];
-  if (!data) return;
-  const value = JSON.parse(data);
-  if (kind === 'dropped') {
-    skipped += value;
-    markGap(`${plural(value, 'message')} skipped.`);
-  } else if (kind === 'gap') {
-    const nodes = value.missing_nodes.join(', ');
-    markGap(nodes ? `No link to ${nodes}. Messages published there are missed.` : 'The gap ends: all nodes are linked again.');
-  } else {
+/** @type {import('../lib/stream.js').Listener} */
+const listener = {
+  onOpen: () => render(find('#stream-state'), status('good', 'Subscribed')),
+  onMessage(message) {
+    const { topic, qos, retain, time, client_id, payload_bytes } = message;
     received++;
-    add({ ...value, payload: undefined, payload_base64: value.payload_base64.slice(0, BASE64_MAX) });
-  }
-}
-
-/**
- * Reads one stream to its end. `EventSource` would hide why the broker refuses a filter.
- * @param {string} filter
- * @param {AbortSignal} signal
- */
-async function readStream(filter, signal) {
-  const { body } = await request(url('/api/v1/mqtt/subscribe', { filter }), { signal });
-  const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
-  render(find('#stream-state'), status('good', 'Subscribed'));
-  let rest = '';
-  try {
-    for (let chunk = await reader?.read(); chunk?.value; chunk = await reader?.read()) {
-      const events = (rest + chunk.value).split('\n\n');
-      rest = events.pop() ?? '';
-      events.forEach(handle);
-    }
-  } finally {
-    if (!signal.aborted) markGap('The connection to the broker was lost. Messages are missed until it is back.');
-  }
-}
+    add({ topic, qos, retain, time, client_id, payload_bytes, payload_base64: beginningOf(message) });
+  },
+  onDropped(dropped) {
+    skipped += dropped;
+    markGap(`${plural(dropped, 'message')} skipped.`);
+  },
+  onGap(nodes) {
+    markGap(nodes.length > 0 ? `No link to ${nodes.join(', ')}. Messages published there are missed.` : 'The gap ends: all nodes are linked again.');
+  },
+  onBreak(wasOpen) {
+    if (wasOpen) markGap('The connection to the broker was lost. Messages are missed until it is back.');
+    render(find('#stream-state'), status('bad', 'Reconnecting; messages are missed'));
+  },
+};
 
 /** @param {string} filter */
 async function watch(filter) {
@@ -103,16 +86,12 @@ async function watch(filter) {
   setParameters({ filter });
   find('#stop').hidden = false;
   draw();
-  while (!signal.aborted) {
+  try {
     // A shared subscription would take messages away from the group's members.
-    const failure = await readStream(filter.replace(/^\$share\/[^/]*\//, ''), signal).catch((error) => error);
-    if (signal.aborted) return;
-    if (failure instanceof ApiError && failure.status >= 400 && failure.status < 500) {
-      stop();
-      return render(find('.error', subscribeForm), explain(failure));
-    }
-    render(find('#stream-state'), status('bad', 'Reconnecting; messages are missed'));
-    await new Promise((resolve) => setTimeout(resolve, RECONNECT_MS));
+    await follow(filter.replace(/^\$share\/[^/]*\//, ''), listener, signal);
+  } catch (refusal) {
+    stop();
+    render(find('.error', subscribeForm), explain(refusal));
   }
 }
 
@@ -129,13 +108,4 @@ onSubmit(subscribeForm, async ({ filter }) => void watch(filter));
 field(subscribeForm, 'filter').value = parameter('filter');
 if (parameter('filter')) watch(parameter('filter'));
 else draw();
-
-const publishForm = optionalForm('#publish');
-if (publishForm) {
-  field(publishForm, 'topic').value = parameter('topic');
-  onSubmit(publishForm, async ({ topic, payload, qos, encoding, retain }) => {
-    const message = { topic_name: topic, payload, qos: Number(qos), retain: Boolean(retain), payload_encoding: encoding || undefined };
-    await send('POST', '/api/v1/mqtt/message', message);
-    notify('Published.');
-  });
-}
+setPublishTopic(parameter('topic'));

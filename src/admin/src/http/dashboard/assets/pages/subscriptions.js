@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The subscribed filters, and a topic tree that loads one level at a time.
+// The subscribed filters, and a tree of them that loads one level at a time.
 
 import { SCOPE, getFromNodes, list } from '../lib/api.js';
 import { find, h, render } from '../lib/dom.js';
@@ -71,7 +71,7 @@ function items(root) {
       { class: 'topic' },
       has_children ? button(isOpen ? '▾' : '▸', () => toggle(path), attributes) : h('span', { class: 'toggle' }),
       literal(name || '(empty level)'),
-      has_retained && link('retained', { search: path }, 'Retained'),
+      has_retained && link('tree', { topic: path }, 'Retained'),
       subscriber_count > 0 && muted(plural(subscriber_count, 'subscriber')),
       link('publish', { filter: has_children ? `${path}/#` : path }, 'Watch'),
     );

@@ -33,7 +33,7 @@ function subscriberRow({ client_id, node, filter, qos, online, queue, allowed, r
 /** @param {{topic: string, message_rate: number, byte_rate: number, client_id: string}} busy */
 function topicRow({ topic, message_rate, byte_rate, client_id }) {
   const cells = {
-    topic: literal(topic),
+    topic: link('tree', { topic }, literal(topic)),
     rate: rate(message_rate),
     bytes: `${bytes(byte_rate)}/s`,
     publisher: clientLink(client_id),

@@ -1,0 +1,43 @@
+// SPDX-License-Identifier: Apache-2.0
+// The form that publishes a message. A viewer's page does not have it.
+
+import { send } from './api.js';
+import { field, notify, onSubmit, optionalForm } from './forms.js';
+import { isWhole, textOf } from './payload.js';
+
+const form = optionalForm('#publish');
+
+if (form) {
+  onSubmit(form, async ({ topic, payload, qos, encoding, retain }) => {
+    const message = { topic_name: topic, payload, qos: Number(qos), retain: Boolean(retain), payload_encoding: encoding || undefined };
+    await send('POST', '/api/v1/mqtt/message', message);
+    notify('Published.');
+  });
+}
+
+/** @param {string} topic */
+export function setPublishTopic(topic) {
+  if (form) field(form, 'topic').value = topic;
+}
+
+/**
+ * Moves the focus to the form, and fills it with a message to edit.
+ * @param {string} topic
+ * @param {import('./payload.js').Payload & {qos: number, retain: boolean}} [message]
+ */
+export function editMessage(topic, message) {
+  if (!form) return;
+  form.reset();
+  setPublishTopic(topic);
+  if (message && isWhole(message)) {
+    // A text area would turn a carriage return into a line feed.
+    const text = textOf(message);
+    const isText = text !== undefined && !text.includes('\r');
+    field(form, 'payload').value = isText ? text : message.payload_base64;
+    field(form, 'encoding').value = isText ? '' : 'base64';
+    field(form, 'qos').value = String(message.qos);
+    field(form, 'retain').checked = message.retain;
+  }
+  form.scrollIntoView({ block: 'nearest' });
+  field(form, message ? 'payload' : 'topic').focus();
+}
