@@ -96,4 +96,5 @@ export function openDialog({ title, body, verb, isHarmless, action }) {
   });
   document.body.append(dialog);
   dialog.showModal();
+  return dialog;
 }
