@@ -2,6 +2,7 @@
 """The routes below /api/v1/mqtt on a single node."""
 
 import contextlib
+import json
 import time
 from datetime import datetime
 
