@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import yaml
-from playwright.sync_api import Page, expect, sync_playwright
+from playwright.sync_api import CDPSession, Page, expect, sync_playwright
 
 from dashboard.tree import item, log_in, open_tree, operators, retain
 from harness import DEADLINE, V5
@@ -82,12 +82,15 @@ def number_in(page: Page, selector: str, pattern: str) -> int:
     return int(found[1].replace(",", "")) if found else 0
 
 
-def heap_mib(page: Page) -> float:
-    session = page.context.new_cdp_session(page)
+def heap_mib(session: CDPSession) -> float:
     session.send("HeapProfiler.collectGarbage")
-    used = session.send("Runtime.getHeapUsage")["usedSize"]
-    session.detach()
-    return used / 2**20
+    return session.send("Runtime.getHeapUsage")["usedSize"] / 2**20
+
+
+def cpu_and_wall_seconds(session: CDPSession) -> tuple[float, float]:
+    """The CPU time is that of the page's main thread."""
+    metrics = {metric["name"]: metric["value"] for metric in session.send("Performance.getMetrics")["metrics"]}
+    return metrics["ThreadTime"], metrics["Timestamp"]
 
 
 def click_around(page: Page, seconds: float) -> int:
@@ -106,30 +109,35 @@ def click_around(page: Page, seconds: float) -> int:
 def measure(page: Page, name: str, seconds: float) -> Figures:
     skipped = r"([\d,]+) messages? skipped"
     skipped_before = number_in(page, "#limits", skipped)
-    latencies, tasks, heaps = [], [], []
+    session = page.context.new_cdp_session(page)
+    session.send("Performance.enable")
+    latencies, tasks, heaps, cpu_shares = [], [], [], []
     for _ in range(HEAP_SAMPLES):
         # The forced collection is a long task that no user has.
         page.wait_for_timeout(300)
         page.evaluate(TAKE)
+        cpu_before, wall_before = cpu_and_wall_seconds(session)
         clicks = click_around(page, seconds / HEAP_SAMPLES)
+        cpu, wall = cpu_and_wall_seconds(session)
+        cpu_shares.append((cpu - cpu_before) / (wall - wall_before))
         slow, long_tasks = page.evaluate(TAKE)
         latencies += slow + [16] * (clicks - len(slow))
         tasks += long_tasks
-        heaps.append(heap_mib(page))
+        heaps.append(heap_mib(session))
     print(f"{name}: heap after garbage collection over time, MiB: {' '.join(f'{heap:.0f}' for heap in heaps)}")
-    print(f"{name}: the page says: {page.locator('#topics .total').text_content()}. {page.locator('#limits').text_content()}")
+    print(f"{name}: the page says:", *page.locator("#topics .total, #limits p").all_text_contents(), sep="\n  ")
     yield Figure(f"{name}: click to paint, median of {len(latencies)}, ms", statistics.median(latencies))
     yield Figure(f"{name}: click to paint, p95, ms", statistics.quantiles(latencies, n=20, method="inclusive")[-1], "<", 200)
     yield Figure(f"{name}: tasks above 50 ms", len(tasks))
     yield Figure(f"{name}: longest task, ms", max(tasks, default=0), "<", 500)
+    yield Figure(f"{name}: CPU time of the main thread, % of a core", 100 * statistics.mean(cpu_shares))
     yield Figure(f"{name}: largest heap, MiB", max(heaps), "<", 160)
     yield Figure(f"{name}: messages that the stream dropped", number_in(page, "#limits", skipped) - skipped_before)
 
 
 def run(page: Page, broker: SpawnedBroker, flags: argparse.Namespace) -> Figures:
     with contextlib.closing(opened(broker, V5, "seed", keep_alive=0)[0]) as client:
-        for first in range(0, flags.topics, 1000):
-            retain(client, {topic(n): reading(n) for n in range(first, min(flags.topics, first + 1000))})
+        retain(client, {topic(number): reading(number) for number in range(flags.topics)})
     log_in(page, broker)
     with load(broker, flags.rate, flags.topics, False):
         began = time.monotonic()

@@ -45,7 +45,7 @@ def address(node, link):
     [
         (f"clients?{urlencode({'id': NAME})}", "Online"),
         (f"tree?{urlencode({'topic': f'plant/{NAME}'})}", "running"),
-        ("dead-letters", "Only admins may read dead letters."),
+        pytest.param("dead-letters", "Only admins may read dead letters.", marks=pytest.mark.full),
     ],
     ids=["client", "topic", "hyphen"],
 )
@@ -55,6 +55,7 @@ def test_the_linked_page_opens_after_the_login(page, node, link, shown):
     expect(page.get_by_text(shown, exact=True).first).to_be_visible()
 
 
+@pytest.mark.full
 def test_the_linked_page_opens_after_the_first_change_of_the_password(page, spawn):
     node, password = initial_password([spawn()])
     log_in_at(page, node, "bans?search=x", "admin", password)

@@ -96,6 +96,7 @@ def test_a_late_listing_does_not_undo_live_messages(page, node, sensor):
     expect(page.locator("#tree .last")).to_have_text(["old", "new", "new"])
 
 
+@pytest.mark.full
 def test_names_and_payloads_stay_text(page, node, sensor):
     values = {"__proto__/constructor": MARKUP.encode(), "/": b"empty", f"{MARKUP}//x": b"\xff\x00\x01", "huge": b"x" * 200_000}
     retain(sensor, values | {"/".join("d" * 100): b"deep", "$own/a": b"dollar"})
@@ -152,6 +153,7 @@ def test_a_tenant_has_a_tree_of_its_own_in_which_a_branch_is_deleted(page, node)
         assert [message["topic"] for message in listed] == wanted
 
 
+@pytest.mark.full
 def test_a_filter_narrows_the_tree_and_a_bad_one_is_explained(page, node, sensor, console):
     retain(sensor, {"a": b"1", "ab": b"2"})
     open_tree(page, node, "filter=a")
@@ -162,6 +164,7 @@ def test_a_filter_narrows_the_tree_and_a_bad_one_is_explained(page, node, sensor
     assert "400" in console.pop()
 
 
+@pytest.mark.full
 def test_the_tree_catches_up_with_the_retained_messages_after_a_pause(page, node, sensor):
     retain(sensor, dict.fromkeys(("changed", "deleted", "transient"), b"old"))
     open_tree(page, node)

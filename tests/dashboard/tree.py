@@ -8,7 +8,9 @@ from playwright.sync_api import expect
 from dashboard.steps import visit
 from harness import V5
 from harness.login import PASSWORD, dashboard_command
-from harness.wire import publish
+from harness.wire import PUBACK, publish
+
+WINDOW = 100
 
 
 def operators(directory):
@@ -48,6 +50,9 @@ def expect_fact(page, label, value):
 
 def retain(wire, values):
     """Publishes retained messages, and returns when the broker has them all."""
-    *others, (topic, payload) = values.items()
-    wire.send(*(publish(V5, *pair, retain=True) for pair in others))
-    wire.publish(topic, payload, qos=1, retain=True)
+    messages = list(values.items())
+    for first in range(0, len(messages), WINDOW):
+        batch = messages[first : first + WINDOW]
+        wire.send(*(publish(V5, *message, qos=1, retain=True, pid=pid) for pid, message in enumerate(batch, 1)))
+        for _ in batch:
+            assert wire.expect(PUBACK).reason < 0x80
