@@ -95,7 +95,7 @@ export class Details {
     render(
       this.#value,
       h('div', { class: 'toolbar' }, actions(...choices, changes), muted(`${isSame ? 'unchanged · ' : ''}${sizeText(last)}`)),
-      h('pre', { tabindex: 0 }, ...(isCompared ? markChanges(formatsOf(previous).formats[format](), text) : [h('span', {}, text)])),
+      h('pre', { tabindex: 0 }, ...(isCompared ? markChanges(comparable(previous, format), text) : [h('span', {}, text)])),
     );
   }
 
@@ -126,6 +126,16 @@ function topicFacts({ retained, ownMessages }, last) {
     Retained: retained && retained !== last ? h('span', {}, 'An earlier value: ', preview(retained)) : retained ? 'Yes' : 'No',
     Publisher: last.publisher === null ? muted(unknown) : clientLink(last.publisher),
   };
+}
+
+/**
+ * The previous value in the last one's format. If it has no JSON to indent, it stays as it is.
+ * @param {Value} previous
+ * @param {string} format
+ */
+function comparable(previous, format) {
+  const { formats, best } = formatsOf(previous);
+  return formats[format === 'JSON' ? best : format]();
 }
 
 /**
