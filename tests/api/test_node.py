@@ -2,6 +2,7 @@
 """The routes below /api/v1/mqtt on a single node."""
 
 import contextlib
+import json
 import time
 from datetime import datetime
 
@@ -190,6 +191,15 @@ def test_removing_a_retained_message_tells_no_subscriber(api, mqtt5):
     assert api.get(f"{MQTT}/retained", search=mqtt5.prefix)["items"] == []
     publish(api, topic, "next", qos=1)
     assert client.receive().payload == b"next"
+
+
+def test_all_retained_messages_of_a_filter_come_in_one_answer(api, mqtt5):
+    client, topics = mqtt5.connect(), [mqtt5.topic(f"{number:03}") for number in range(150)]
+    for topic in topics:
+        client.publish(topic, b"line\n" * 100, qos=1, retain=True)
+    answer = api.request("GET", f"{MQTT}/retained", search=mqtt5.topic("#"), format="ndjson")
+    assert answer.headers.get_all("Content-Type") == ["application/x-ndjson"]
+    assert [json.loads(line)["topic"] for line in answer.body.splitlines()] == topics
 
 
 def test_what_was_answered_survives_a_kill(spawn, tmp_path):

@@ -50,6 +50,7 @@ const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
             ("nodes", "Nodes"),
             ("clients", "Clients"),
             ("traces", "Traces"),
+            ("tree", "Topic tree"),
             ("topics", "Topics"),
             ("subscriptions", "Subscriptions"),
             ("groups", "Groups"),
@@ -81,6 +82,7 @@ const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
 const OF_TENANT: [&str; 10] = [
     "clients",
     "traces",
+    "tree",
     "topics",
     "subscriptions",
     "groups",
