@@ -79,7 +79,7 @@ const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
 ];
 
 /// The pages that can show one tenant.
-const OF_TENANT: [&str; 10] = [
+const OF_TENANT: [&str; 11] = [
     "clients",
     "traces",
     "tree",
