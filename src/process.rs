@@ -166,7 +166,7 @@ fn keep_name(settings: &Settings) {
     let (own, here) = (std::env::var_os("STATE_DIRECTORY"), std::env::current_dir());
     let mut own = own.iter().flat_map(std::env::split_paths);
     if here.is_ok_and(|here| own.any(|folder| folder.canonicalize().is_ok_and(|it| it == here)))
-        && let Err(error) = settings::kept_name::note(settings)
+        && let Err(error) = settings::kept_name::write_kept_name(settings)
     {
         log::warn!(error:% = error; "cannot write data/.node-name, so under another host name the broker would begin empty; set cluster.node-name");
     }
@@ -268,7 +268,7 @@ fn reload(
     ));
     last_read.note_reload(&outcomes);
     if let Some(files) = broker.files() {
-        files.note(&outcomes, true);
+        files.record_reload(&outcomes, true);
     }
     outcomes.iter().for_each(Outcome::log);
     if is_serving {

@@ -74,7 +74,7 @@ impl Endpoint {
     pub fn new(socket: UdpSocket, identity: &Identity) -> Result<Self, LinkError> {
         let (config, server) = (endpoint_config(identity), Some(server_config(identity)));
         let quinn = quinn::Endpoint::new(config, server, socket, Arc::new(LinkRuntime))?;
-        Ok(Self::over(quinn, identity))
+        Ok(Self::from_quinn(quinn, identity))
     }
 
     /// Creates an endpoint on a simulated socket, with its randomness drawn from `seed`.
@@ -91,10 +91,10 @@ impl Endpoint {
         config.rng_seed(Some(seed));
         let runtime = Arc::new(quinn::TokioRuntime);
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
-        Ok(Self::over(quinn, identity))
+        Ok(Self::from_quinn(quinn, identity))
     }
 
-    fn over(quinn: quinn::Endpoint, identity: &Identity) -> Self {
+    fn from_quinn(quinn: quinn::Endpoint, identity: &Identity) -> Self {
         Self {
             quinn,
             identity: Mutex::new(identity.clone()),
@@ -140,12 +140,15 @@ impl Endpoint {
         address: SocketAddr,
         hello: &[u8],
     ) -> Result<Link, LinkError> {
-        tokio::time::timeout(GREETING_MAX, self.greet(tunnel, address, hello))
-            .await
-            .unwrap_or(Err(LinkError::Ended))
+        tokio::time::timeout(
+            GREETING_MAX,
+            self.connect_with_hello(tunnel, address, hello),
+        )
+        .await
+        .unwrap_or(Err(LinkError::Ended))
     }
 
-    async fn greet(
+    async fn connect_with_hello(
         &self,
         tunnel: Option<Tunnel>,
         address: SocketAddr,

@@ -482,7 +482,13 @@ impl PendingAck {
         self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set(&self, done: u64, durable: u64, verdicts: &[(u64, u8)], is_awaited: bool) {
+    fn update_pending_ack(
+        &self,
+        done: u64,
+        durable: u64,
+        verdicts: &[(u64, u8)],
+        is_awaited: bool,
+    ) {
         let mut next = self.next();
         let is_first = next.is_none();
         let pending = next.get_or_insert_with(|| NextAck {
@@ -544,13 +550,13 @@ impl AckSender {
     /// Reports that all entries up to `done` are handled and those up to `durable` are durable, except for the refused
     /// entries in `verdicts`. Neither position may move back.
     pub fn ack(&self, done: u64, durable: u64, verdicts: &[(u64, u8)]) {
-        self.0.set(done, durable, verdicts, true);
+        self.0.update_pending_ack(done, durable, verdicts, true);
     }
 
     /// As [`Self::ack`], if nothing at the sender waits for these entries and none is refused. On a busy stream the ack is
     /// held for a few milliseconds, and merged with the acks given meanwhile.
     pub fn ack_unawaited(&self, done: u64, durable: u64) {
-        self.0.set(done, durable, &[], false);
+        self.0.update_pending_ack(done, durable, &[], false);
     }
 }
 
@@ -713,7 +719,7 @@ mod tests {
     async fn an_unawaited_ack_leaves_at_once_after_a_quiet_time() {
         let acks = opened();
         assert!(!has_ended(acks.due(Instant::now())).await);
-        acks.set(1, 1, &[], false);
+        acks.update_pending_ack(1, 1, &[], false);
         assert!(has_ended(acks.due(Instant::now())).await);
     }
 
@@ -721,8 +727,8 @@ mod tests {
     async fn unawaited_acks_leave_as_one_at_the_end_of_the_interval() {
         let acks = opened();
         let ends = Instant::now() + UNAWAITED_ACK_INTERVAL;
-        acks.set(1, 1, &[], false);
-        acks.set(3, 2, &[], false);
+        acks.update_pending_ack(1, 1, &[], false);
+        acks.update_pending_ack(3, 2, &[], false);
         acks.due(ends).await;
         assert!(Instant::now() >= ends);
         assert_eq!((sent(&acks), sent(&acks)), (Some((3, 2)), None));
@@ -737,7 +743,7 @@ mod tests {
             (UNAWAITED_ENTRIES_MAX, false),
             (UNAWAITED_ENTRIES_MAX + 1, true),
         ] {
-            acks.set(done, done, &[], false);
+            acks.update_pending_ack(done, done, &[], false);
             assert_eq!(has_ended(&mut due).await, leaves);
         }
     }
@@ -745,11 +751,11 @@ mod tests {
     #[tokio::test]
     async fn an_awaited_ack_ends_the_hold() {
         let acks = opened();
-        acks.set(1, 1, &[], false);
+        acks.update_pending_ack(1, 1, &[], false);
         let mut due = std::pin::pin!(acks.due(Instant::now() + HOUR));
         assert!(!has_ended(&mut due).await);
-        acks.set(2, 2, &[], true);
-        acks.set(3, 3, &[], false);
+        acks.update_pending_ack(2, 2, &[], true);
+        acks.update_pending_ack(3, 3, &[], false);
         assert!(has_ended(&mut due).await);
         assert_eq!(sent(&acks), Some((3, 3)));
     }

@@ -285,7 +285,7 @@ impl Routed {
     }
 
     #[inline]
-    pub(crate) fn continues(&self) -> bool {
+    pub(crate) fn is_fanning_out(&self) -> bool {
         self.progress == Progress::FanningOut
     }
 
@@ -296,14 +296,14 @@ impl Routed {
 
     /// The only client that may get the message, if it is relayed for a session that has moved.
     #[inline]
-    pub(crate) fn only(&self) -> Option<&Arc<str>> {
+    pub(crate) fn only_recipient(&self) -> Option<&Arc<str>> {
         self.label.as_ref()?.only.as_ref()
     }
 
     /// Whether a QoS 1 publisher can be acknowledged at once.
     #[inline]
     pub(crate) fn is_done(&self) -> bool {
-        let waits = self.stored | self.continues() | self.refused | !self.outboxes.is_empty();
+        let waits = self.stored | self.is_fanning_out() | self.refused | !self.outboxes.is_empty();
         !waits && self.awaited.is_empty() && self.receipt.is_none() && self.intent.is_none()
     }
 

@@ -198,7 +198,7 @@ impl Announcer {
                 }
             }
             self.gather(&mut waiting, &mut pace).await;
-            let count = fitting(&waiting);
+            let count = count_that_fit(&waiting);
             let deltas: Vec<Delta> = waiting.drain(..count).collect();
             let confirmations = deltas
                 .iter()
@@ -344,7 +344,7 @@ const fn is_confirmation(delta: &Delta) -> bool {
 }
 
 /// How many deltas fit into one entry; at least one.
-fn fitting(deltas: &[Delta]) -> usize {
+fn count_that_fit(deltas: &[Delta]) -> usize {
     let mut bytes = 0;
     let fits = |delta: &&Delta| {
         bytes += size(delta);
@@ -467,8 +467,8 @@ mod tests {
 
     #[test]
     fn an_entry_takes_as_many_deltas_as_fit_and_one_at_least() {
-        assert_eq!(fitting(&vec![route(10); 5000]), DELTAS_MAX);
-        assert_eq!(fitting(&vec![route(6_000); 100]), 10);
-        assert_eq!(fitting(&[route(2 << 20), route(1)]), 1);
+        assert_eq!(count_that_fit(&vec![route(10); 5000]), DELTAS_MAX);
+        assert_eq!(count_that_fit(&vec![route(6_000); 100]), 10);
+        assert_eq!(count_that_fit(&[route(2 << 20), route(1)]), 1);
     }
 }

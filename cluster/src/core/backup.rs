@@ -30,7 +30,7 @@ impl Proposer {
     /// The state for a backup, as far as this node has applied the log.
     #[must_use]
     pub fn backup_state(&self) -> BackupState {
-        self.look(|tables: &Machine| {
+        self.with_tables(|tables: &Machine| {
             let members = tables.nodes().filter(|row| !tables.is_finalised(row.node));
             let members = members.map(|row| {
                 let mut stale = tables.ended_of(row.node);

@@ -76,7 +76,7 @@ impl Dialling {
     }
 
     /// Handles an incoming link from `peer`: dials the peer back without waiting for the next retry.
-    pub(crate) fn called(&mut self, peer: NodeId, address: SocketAddr) {
+    pub(crate) fn handle_incoming_link(&mut self, peer: NodeId, address: SocketAddr) {
         self.dial(peer, address);
         if let Some(dialled) = self.dialled.get(&peer) {
             dialled.called.notify_waiters();
@@ -194,7 +194,7 @@ async fn exchange(dialler: &Dialler, peer: NodeId, link: &Link) -> std::convert:
     loop {
         dialler.shared.await_stream_gate(peer, true).await;
         // dropping this set at the end of the link aborts the stream tasks
-        let mut carrying = carry(&dialler.carrier, dialler.shared.me, peer, link);
+        let mut carrying = spawn_streams(&dialler.carrier, dialler.shared.me, peer, link);
         let watch_stalls = async {
             loop {
                 next_tick(WATCH_PERIOD).await;
@@ -212,7 +212,7 @@ async fn exchange(dialler: &Dialler, peer: NodeId, link: &Link) -> std::convert:
     }
 }
 
-fn carry(carrier: &Arc<dyn Carrier>, me: NodeId, peer: NodeId, link: &Link) -> JoinSet<()> {
+fn spawn_streams(carrier: &Arc<dyn Carrier>, me: NodeId, peer: NodeId, link: &Link) -> JoinSet<()> {
     let mut carrying = JoinSet::new();
     for (number, (stream, header)) in carrier.streams(me, peer).into_iter().enumerate() {
         let (carrier, link) = (carrier.clone(), link.clone());

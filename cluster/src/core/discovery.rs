@@ -39,7 +39,7 @@ impl Shared {
     /// Dials every node that gossip shows, and every node that dials this one. The latter is needed because gossip accepts a
     /// node's new address only some time after declaring the old address dead. Until then a leader that has moved could be
     /// unreachable.
-    pub(super) async fn hear(
+    pub(super) async fn dial_discovered_nodes(
         self: Arc<Self>,
         mut events: mpsc::Receiver<Event>,
         mut called: mpsc::Receiver<Called>,
@@ -60,14 +60,14 @@ impl Shared {
                 event = events.recv() => event,
                 Some((node, links)) = called.recv() => {
                     self.note_heard(node);
-                    dialling.called(node, links);
+                    dialling.handle_incoming_link(node, links);
                     continue;
                 }
                 _ = looks.tick() => {
                     if let Some(members) = self.members() {
                         let (now, dead_node) = (Instant::now(), self.settings.timeouts.dead_node);
                         let is_there = |node: NodeId| {
-                            members.contains(&node) || self.silence(node, began, now) < dead_node
+                            members.contains(&node) || self.silent_for(node, began, now) < dead_node
                         };
                         dialling.retain(is_there);
                         self.carrier().retain(&is_there);
@@ -153,14 +153,14 @@ impl Shared {
             .collect()
     }
 
-    pub(super) async fn tend(self: Arc<Self>, gossip: Arc<dyn Presence>) {
+    pub(super) async fn keep_joining_gossip(self: Arc<Self>, gossip: Arc<dyn Presence>) {
         let back_until = (!self.is_new()).then(|| Instant::now() + BACK_WITHIN);
         let cache = PeerCache::read(&self.settings.directory);
         let mut orders = self.admin.joins.open();
         loop {
             let is_back = self.raft.leader().is_none() || Some(Instant::now()) < back_until;
             let seeds = self.settings.seeds.iter().cloned();
-            let known = self.known(&cache, is_back);
+            let known = self.last_known_addresses(&cache, is_back);
             // a set, because most seeds are in `known` too, and a join costs a TLS handshake and an exchange of all members
             let wanted: BTreeSet<String> = seeds.chain(known).collect();
             let not_joined = gossip.join(Vec::from_iter(wanted), is_back).await;
@@ -210,7 +210,7 @@ impl Shared {
 
     /// The last known gossip addresses of the members that are not seen alive and have not left on purpose. With `all`, also
     /// those of the nodes that are seen alive. While the tables lack this node, every node counts as a member.
-    fn known(&self, cache: &PeerCache, all: bool) -> Vec<String> {
+    fn last_known_addresses(&self, cache: &PeerCache, all: bool) -> Vec<String> {
         let members = self.members();
         let is_member = |node: &NodeId| members.as_ref().is_none_or(|all| all.contains(node));
         let seen = lock(&self.seen);

@@ -108,7 +108,7 @@ impl Proposer {
     }
 
     /// Calls `look` with this node's tables.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
+    pub(crate) fn with_tables<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
         self.shared.raft.look(look)
     }
 
@@ -145,7 +145,7 @@ impl Proposer {
     #[doc(hidden)]
     #[must_use]
     pub fn is_handing_over(&self, client_id: &str) -> bool {
-        self.look(|tables| tables.move_of(client_id).is_some())
+        self.with_tables(|tables| tables.move_of(client_id).is_some())
     }
 
     /// Waits until a bridge's new incoming messages cannot overtake its earlier ones, for `holder-timeout` at most.
@@ -167,7 +167,7 @@ impl Proposer {
     #[doc(hidden)]
     #[must_use]
     pub fn bans_beginning(&self, prefix: &str) -> Vec<compact_str::CompactString> {
-        self.look(|tables| tables.bans_beginning(prefix))
+        self.with_tables(|tables| tables.bans_beginning(prefix))
     }
 
     /// Waits until this node has applied the entry at `index`. Returns false if Raft stops first.

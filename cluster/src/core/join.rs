@@ -135,7 +135,7 @@ impl Announcer {
             cluster,
             timeouts: shared.settings.timeouts,
         };
-        if shared.insist(&founded).await.answer == Answer::Done {
+        if shared.propose_until_committed(&founded).await.answer == Answer::Done {
             log::warn!(cluster:% = format_args!("{cluster:016x}"); "cluster founded: --raft-bootstrap created a new cluster; if this node belongs to an existing one, stop it, delete its raft-dir, drop that flag and name seeds with --members");
         }
         Ok(())

@@ -85,9 +85,11 @@ impl Shared {
         let is_dead = |row: &NodeRow| match row.boot {
             // a node that is heard again is not dead, although its row says so until it has caught up
             Some(_) => {
-                row.is_dead && row.node != self.me && !self.silence(row.node, began, now).is_zero()
+                row.is_dead
+                    && row.node != self.me
+                    && !self.silent_for(row.node, began, now).is_zero()
             }
-            None => row.node != self.me && self.silence(row.node, began, now) >= dead_node,
+            None => row.node != self.me && self.silent_for(row.node, began, now) >= dead_node,
         };
         let dead = rows.iter().filter(|row| {
             is_dead(row) && !self.raft.look(|tables| tables.awaits_adoption(row.node))
@@ -165,7 +167,7 @@ impl Shared {
     fn absence(&self, node: NodeId, since: Instant, view: &View<'_>) -> Duration {
         let unlinked = self.link_silence(node, view.since, view.now);
         let grace = TIMEOUTS_WITHOUT_LINK * view.timeouts.dead_node;
-        self.silence(node, since, view.now)
+        self.silent_for(node, since, view.now)
             .max(unlinked.saturating_sub(grace))
     }
 

@@ -28,7 +28,7 @@ impl Proposer {
             return added.iter().map(|(_, row)| row.sequence).collect();
         }
         loop {
-            if let Some(owner) = self.look(Machine::ledger_owner) {
+            if let Some(owner) = self.with_tables(Machine::ledger_owner) {
                 let update = LedgerUpdate {
                     owner,
                     has_sinks,
@@ -47,7 +47,7 @@ impl Proposer {
     /// The `has_sinks` of this incarnation's last update; `None` if no update can be recorded now.
     #[must_use]
     pub fn ledger_has_sinks(&self) -> Option<bool> {
-        self.look(|tables| {
+        self.with_tables(|tables| {
             let owner = tables
                 .ledger_owner()
                 .filter(|_| tables.protocol_level() >= ProtocolLevel::LEDGER)?;
@@ -62,13 +62,13 @@ impl Proposer {
         cursor: &mut OrphanCursor,
         count_max: usize,
     ) -> Vec<(Box<str>, Box<str>, LedgerRow)> {
-        self.look(|tables| tables.orphans(cursor, count_max))
+        self.with_tables(|tables| tables.orphans(cursor, count_max))
     }
 
     /// The highest sequence that the ledger has ever had.
     #[must_use]
     pub fn highest_sequence(&self) -> u64 {
-        self.look(Machine::highest_sequence)
+        self.with_tables(Machine::highest_sequence)
     }
 
     /// Waits until this node's tables have the deltas that were pushed so far, and thus each admitted connection.
@@ -91,7 +91,7 @@ impl Proposer {
         if agreed.answer != Answer::Done || !self.applied_here(agreed.index).await {
             return None;
         }
-        self.look(|tables| {
+        self.with_tables(|tables| {
             let rows = update
                 .added
                 .iter()

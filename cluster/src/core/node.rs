@@ -295,8 +295,12 @@ impl Opened {
             shared: shared.clone(),
         };
         tasks.spawn(accept::accept(endpoint.clone(), answers, calling));
-        tasks.spawn(shared.clone().hear(self.events, called, endpoint.clone()));
-        tasks.spawn(shared.clone().tend(gossip.clone()));
+        tasks.spawn(
+            shared
+                .clone()
+                .dial_discovered_nodes(self.events, called, endpoint.clone()),
+        );
+        tasks.spawn(shared.clone().keep_joining_gossip(gossip.clone()));
         tasks.spawn(shared.clone().remember());
         tasks.spawn(shared.clone().keep_directing());
         tasks.spawn(

@@ -79,7 +79,7 @@ impl Proposer {
         self.spawn(async move {
             let reception = &shared.reception;
             reception.send_modify(|reception| reception.departure = Some(departure));
-            shared.direct(ANSWER_MAX.min(limit / 2)).await;
+            shared.redirect_clients(ANSWER_MAX.min(limit / 2)).await;
             let _ = done.send(());
         });
         // after a timeout the shards may not know that they are to redirect, and then tell clients that the broker shuts
@@ -154,7 +154,7 @@ impl Shared {
         });
         if begins {
             log::info!("this node is drained: it sends its clients away and takes no new ones");
-            self.direct(ANSWER_MAX).await;
+            self.redirect_clients(ANSWER_MAX).await;
         }
     }
 
@@ -195,12 +195,12 @@ impl Shared {
         let departs = |reception: &Reception| reception.departure.is_some();
         while reception.wait_for(departs).await.is_ok() {
             sleep(ASK_PERIOD).await;
-            self.direct(ANSWER_MAX).await;
+            self.redirect_clients(ANSWER_MAX).await;
         }
     }
 
     /// Tells the broker to redirect its clients to the peers that answer within `limit` that they accept clients.
-    async fn direct(&self, limit: Duration) {
+    async fn redirect_clients(&self, limit: Duration) {
         let ask = |peer| {
             self.peers
                 .ask::<Option<String>>(peer, REFERENCE, &(), limit)

@@ -30,13 +30,13 @@ impl Proposer {
     /// A record, as far as this node has applied the log.
     #[must_use]
     pub fn record(&self, key: &str) -> Option<Record> {
-        self.look(|tables| tables.record(key).cloned())
+        self.with_tables(|tables| tables.record(key).cloned())
     }
 
     /// The records whose key begins with `prefix` and whose version is above `version`.
     #[must_use]
     pub fn records_after(&self, prefix: &str, version: u64) -> Vec<(CompactString, Record)> {
-        self.look(|tables| {
+        self.with_tables(|tables| {
             let newer = tables
                 .records()
                 .filter(|(key, record)| record.version > version && key.starts_with(prefix));

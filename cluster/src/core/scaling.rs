@@ -138,7 +138,7 @@ impl Shared {
             Some(leader) => {
                 let answer = self.peers.ask(leader, RELEASE, &(), JOIN_MAX).await;
                 // a leader of an earlier release does not answer
-                answer.unwrap_or_else(|_| self.is_majority(&self.staying()))
+                answer.unwrap_or_else(|_| self.is_majority(&self.linked_live_members()))
             }
             None => false,
         }
@@ -157,7 +157,7 @@ impl Shared {
         if self.raft.leader() != Some(self.me) || *self.applied.borrow() < index {
             return false;
         }
-        let staying = self.staying();
+        let staying = self.linked_live_members();
         if self.is_majority(&staying) {
             return true;
         }
@@ -170,7 +170,7 @@ impl Shared {
     }
 
     /// The members that the tables show live, and that are this node or linked to it.
-    fn staying(&self) -> Vec<NodeId> {
+    fn linked_live_members(&self) -> Vec<NodeId> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
         let is_reached = |node: &NodeId| *node == self.me || self.peers.link(*node).is_some();
         let live = rows.iter().filter(|row| row.is_live);

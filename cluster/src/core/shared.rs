@@ -165,7 +165,7 @@ impl Shared {
     }
 
     /// Repeats a proposal until it is committed.
-    pub(super) async fn insist(&self, entry: &Entry) -> Agreed {
+    pub(super) async fn propose_until_committed(&self, entry: &Entry) -> Agreed {
         loop {
             match self.raft.propose(entry, TRY_MAX).await {
                 Ok(agreed) => return agreed,
@@ -265,14 +265,14 @@ impl Shared {
     }
 
     /// How long the node has been silent on both its link and gossip, counted from `since` at the earliest.
-    pub(super) fn silence(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
+    pub(super) fn silent_for(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
         if self.is_heard(node) {
             return Duration::ZERO;
         }
         self.link_silence(node, since, now)
     }
 
-    /// As [`Self::silence`], even if gossip shows the node alive.
+    /// As [`Self::silent_for`], even if gossip shows the node alive.
     pub(super) fn link_silence(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
         if self.peers.link(node).is_some() {
             return Duration::ZERO;

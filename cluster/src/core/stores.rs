@@ -143,7 +143,7 @@ impl Shared {
                         .retain(|node, _| has_leader && view.nodes.contains_key(node));
                 }
                 for (&node, peer) in view.nodes.iter_mut().filter(|(node, _)| **node != self.me) {
-                    peer.silence = self.silence(node, began, Instant::now());
+                    peer.silence = self.silent_for(node, began, Instant::now());
                     peer.is_starting = self.is_starting(node, view.dead_node);
                     peer.dead_for = dead.measure(node, peer.row.is_dead).unwrap_or_default();
                     peer.unlinked_for = unlinked.measure(node, self.peers.link(node).is_none());
@@ -226,7 +226,7 @@ impl Shared {
         if let Some(replication) = &self.replication {
             let replicas = replication.replicas.unwrap_or(DEFAULT_REPLICAS);
             let entry = self.raft.look(|tables| tables.replicas_entry(replicas));
-            self.insist(&entry).await;
+            self.propose_until_committed(&entry).await;
         }
     }
 
@@ -264,25 +264,25 @@ impl Proposer {
     /// Whether a dead node's store has nothing left that is needed, so that its removal loses nothing.
     #[must_use]
     pub fn is_adopted(&self, node: NodeId) -> bool {
-        self.look(|tables| tables.is_finalised(node))
+        self.with_tables(|tables| tables.is_finalised(node))
     }
 
     /// Whether the removal of a dead node would give up what its replicas can still save.
     #[must_use]
     pub fn awaits_adoption(&self, node: NodeId) -> bool {
-        self.look(|tables| tables.awaits_adoption(node))
+        self.with_tables(|tables| tables.awaits_adoption(node))
     }
 
     /// Whether the running nodes have enough copies of a node's store to adopt it by themselves.
     #[must_use]
     pub fn is_adoptable(&self, node: NodeId) -> bool {
-        self.look(|tables| tables.is_adoptable_now(node))
+        self.with_tables(|tables| tables.is_adoptable_now(node))
     }
 
     /// The member with the last copy of a dead node's store, if that copy cannot prove that it is complete.
     #[must_use]
     pub fn last_copy(&self, node: NodeId) -> Option<NodeRow> {
-        self.look(|tables| tables.node(tables.last_copy(node)?.1))
+        self.with_tables(|tables| tables.node(tables.last_copy(node)?.1))
     }
 
     /// Gives up all copies of a dead node's store but the [last](Self::last_copy), whose node then adopts it. Returns false
@@ -291,7 +291,7 @@ impl Proposer {
     /// # Errors
     /// The proposal fails, for example by a timeout. It may still be committed later.
     pub async fn adopt_from_last_copy(&self, node: NodeId) -> Result<bool, RaftFailure> {
-        let entry = self.look(|tables| {
+        let entry = self.with_tables(|tables| {
             let (mut placement, version) = tables.placement(node);
             placement.lead_alone(tables.last_copy(node)?.0);
             Some(placement.entry(node, version))
@@ -316,7 +316,7 @@ impl Proposer {
         };
         while self.shared.is_leaving()
             && self.shared.working_leader().is_some()
-            && self.look(is_needed)
+            && self.with_tables(is_needed)
         {
             sleep(VIEW_PERIOD).await;
         }
@@ -329,7 +329,7 @@ impl Proposer {
     }
 
     /// How long neither gossip nor a link has heard a member, counted from `since` at the earliest.
-    pub(crate) fn silence(&self, node: NodeId, since: Instant) -> Duration {
-        self.shared.silence(node, since, Instant::now())
+    pub(crate) fn silent_for(&self, node: NodeId, since: Instant) -> Duration {
+        self.shared.silent_for(node, since, Instant::now())
     }
 }

@@ -20,7 +20,7 @@ impl Shared {
     /// client gets every guarantee.
     pub(super) async fn begin_at_supported_level(&self) {
         let level = Entry::ProtocolLevel(ProtocolLevel::SUPPORTED);
-        self.insist(&level).await;
+        self.propose_until_committed(&level).await;
     }
 
     /// Raises the level to the highest that all `members` speak. A member without a link may run any release, so the level

@@ -15,7 +15,7 @@ pub(super) struct GroupRoutes(BTreeMap<CompactString, BTreeMap<NodeId, bool>>);
 
 impl GroupRoutes {
     /// A node's route has changed. Plain filters are ignored.
-    pub(super) fn set(&mut self, node: NodeId, filter: &str, want: Option<Want>) {
+    pub(super) fn update_route(&mut self, node: NodeId, filter: &str, want: Option<Want>) {
         if let Some(want @ Want::Group { .. }) = want {
             let nodes = self.0.entry(filter.into()).or_default();
             nodes.insert(node, is_online(want));

@@ -47,7 +47,7 @@ impl Exchange {
         let Some(tables) = self.tables.get().filter(|_| !copies.is_empty()) else {
             return;
         };
-        let void = tables.look(|tables| tables.fenced_copies(peer, &copies));
+        let void = tables.with_tables(|tables| tables.fenced_copies(peer, &copies));
         for item in &mut batch.items {
             if let Item::Publish(publish) = item
                 && fenceable(publish).is_some_and(|name| void.contains(&(name, publish.index)))

@@ -70,7 +70,7 @@ impl Exchange {
         let mut interests: BTreeMap<u8, Vec<Interest>> = BTreeMap::new();
         for output in outputs {
             if let Output::Route { node, filter, want } = output {
-                state.groups.set(*node, filter, *want);
+                state.groups.update_route(*node, filter, *want);
                 let Some(slot) = self.assign_slot(&mut state, *node) else {
                     log::error!(nodes = self.nodes; "the cluster has more nodes than this node supports; one node's routes are ignored");
                     continue;

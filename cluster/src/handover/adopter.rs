@@ -119,7 +119,7 @@ impl HandOvers {
 
     /// Answers an adopter's [`Question::Waiting`] with a batch's worth of clients at most.
     pub(super) fn waiting_for(&self, dead: NodeId) -> Vec<CompactString> {
-        self.proposer.look(|tables| {
+        self.proposer.with_tables(|tables| {
             let is_held = |client_id: &str| tables.holder_of(client_id) == Some(dead);
             self.pages.waiting(is_held, BATCH_SESSIONS)
         })
@@ -163,7 +163,7 @@ impl HandOvers {
             reached("one adopter delivers to another");
             adopter.release().await?;
             adopter.receive(dead, entries).await?;
-            adopter.settle().await?;
+            adopter.queue_undelivered().await?;
             return Ok(Response::Done);
         }
         for batch in entries.unpack(self.holder.calendar)? {
@@ -276,11 +276,11 @@ impl Adopter {
     }
 
     /// Queues the messages that the store has yet to deliver, except superseded wills.
-    async fn settle(&self) -> Outcome<()> {
+    async fn queue_undelivered(&self) -> Outcome<()> {
         // the store takes a session that it still has for the client's current one
         self.release().await?;
         let exchange = self.node.holder.exchange.clone();
-        let settle = self.with(move |store, targets| {
+        let settle = self.with_store(move |store, targets| {
             let dropped = store.drop_wills(&|id| exchange.is_superseded(id))?;
             store.settle(targets).map(|()| dropped)
         });
@@ -290,7 +290,8 @@ impl Adopter {
 
     /// Deletes the queues of the released sessions, from now on at once.
     async fn free_room(&self) -> Outcome<()> {
-        self.with(|store, _| store.defer_deletion(false)).await
+        self.with_store(|store, _| store.defer_deletion(false))
+            .await
     }
 
     fn count_dropped_wills(&self, count: usize) {
@@ -309,17 +310,19 @@ impl Adopter {
     /// Returns false if it has left queues for which the disk has no room.
     async fn adopt_all(&self) -> Outcome<bool> {
         let node = self.dead;
-        self.settle().await?;
+        self.queue_undelivered().await?;
         self.release_unclaimed_segments().await?;
         // deliver the dead node's outboxes first, so that its publishers' old messages precede those that they send on other
         // nodes
         self.deliver().await;
         // long outboxes come first too, because the shadows hold new messages in memory while the rest is collected; that
         // later collection reports any failure
-        let _ = self.collect(self.proposer.look(Machine::applied)).await;
-        let long = self.with(|store, _| store.long_queues()).await?;
+        let _ = self
+            .collect(self.proposer.with_tables(Machine::applied))
+            .await;
+        let long = self.with_store(|store, _| store.long_queues()).await?;
         let long = BTreeSet::from_iter(long.into_iter().map(CompactString::from));
-        let held = self.proposer.look(|tables| tables.held_by(node));
+        let held = self.proposer.with_tables(|tables| tables.held_by(node));
         let (long, short): (Vec<_>, Vec<_>) = held.into_iter().partition(|id| long.contains(id));
         let mut held = [short, long].map(BTreeSet::from_iter);
         let mut is_complete = true;
@@ -327,7 +330,7 @@ impl Adopter {
             self.note_waiting().await;
             let (mut clients, are_long) = self.next_batch(&mut held);
             if are_long {
-                for (client_id, fit) in self.fit(std::mem::take(&mut clients)).await? {
+                for (client_id, fit) in self.check_room(std::mem::take(&mut clients)).await? {
                     match fit {
                         Fit::Now => clients.push(client_id),
                         Fit::InLaterBatch => _ = held[1].insert(client_id),
@@ -354,11 +357,11 @@ impl Adopter {
     }
 
     /// Whether the disk has room for each of these clients' queues.
-    async fn fit(&self, clients: Vec<CompactString>) -> Outcome<Vec<(CompactString, Fit)>> {
+    async fn check_room(&self, clients: Vec<CompactString>) -> Outcome<Vec<(CompactString, Fit)>> {
         // the sessions of earlier batches may still take room
         self.release().await?;
         let node = self.node.clone();
-        self.with(move |store, _| {
+        self.with_store(move |store, _| {
             let mut room = Room::new(store.free_bytes());
             let fit = |client_id: CompactString| {
                 let fit = room.take(
@@ -408,13 +411,13 @@ impl Adopter {
     async fn release(&self) -> Outcome<()> {
         let mut below = self.released_below.lock().await;
         let (ended, applied) = (self.proposer)
-            .look(|tables| (tables.ended_since(self.dead, *below), tables.applied()));
+            .with_tables(|tables| (tables.ended_since(self.dead, *below), tables.applied()));
         for some in ended.chunks(BATCH_SESSIONS) {
             let sessions: Vec<_> = some
                 .iter()
                 .map(|(client_id, epoch, fate)| (client_id.to_string(), *epoch, *fate))
                 .collect();
-            self.with(move |store, targets| store.release_all(&sessions, targets))
+            self.with_store(move |store, targets| store.release_all(&sessions, targets))
                 .await?;
         }
         *below = applied + 1;
@@ -423,8 +426,8 @@ impl Adopter {
 
     /// Passes on the messages of backlogs' segments that the dead node had stored, and had yet to claim in the tables.
     async fn release_unclaimed_segments(&self) -> Outcome<()> {
-        let mut segments = self.with(|store, _| store.segments()).await?;
-        let applied = self.proposer.look(|tables| {
+        let mut segments = self.with_store(|store, _| store.segments()).await?;
+        let applied = self.proposer.with_tables(|tables| {
             let ended = tables.ended_of(self.dead);
             let has_ended = |id: &str| ended.iter().any(|(known, ..)| known == id);
             segments.retain(|id| tables.client(id).is_none() && !has_ended(id));
@@ -434,7 +437,7 @@ impl Adopter {
             return Ok(());
         }
         let sessions = Vec::from_iter(segments.into_iter().map(|id| (id, applied, Fate::Ended)));
-        self.with(move |store, targets| store.release_all(&sessions, targets))
+        self.with_store(move |store, targets| store.release_all(&sessions, targets))
             .await
     }
 
@@ -474,7 +477,7 @@ impl Adopter {
         let read = move |after| async move {
             let id = client_id.clone();
             let page = self
-                .with(move |store, _| store.queue_page(&id, after))
+                .with_store(move |store, _| store.queue_page(&id, after))
                 .await?;
             let mut messages = page.messages.iter().flat_map(|queued| &queued.message);
             if messages.all(|message| message.expires_at_ms.is_none()) {
@@ -513,7 +516,7 @@ impl Adopter {
             let (shadow, filters) = frozen?;
             let step = Step::Shadow(filters);
             self.node
-                .step(&shadow.client_id, shadow.began, step)
+                .request_step(&shadow.client_id, shadow.began, step)
                 .await?;
             Ok(shadow)
         });
@@ -536,12 +539,15 @@ impl Adopter {
             let (client_id, began, mut received) =
                 (shadow.client_id, shadow.began, shadow.received);
             let id = client_id.clone();
-            if self.with(move |store, _| store.has_long_queue(&id)).await? {
+            if self
+                .with_store(move |store, _| store.has_long_queue(&id))
+                .await?
+            {
                 self.copy_pages(&client_id, began, &mut received).await?;
             }
             let after = received.after;
             let (id, calendar) = (client_id.clone(), self.calendar);
-            let copy = self.with(move |store, _| {
+            let copy = self.with_store(move |store, _| {
                 Ok(encode_session(
                     &store.copy_after(&id, cut, is_whole, after)?,
                     calendar.now_ms(),
@@ -575,7 +581,7 @@ impl Adopter {
             return Err(HandOverError::Ended);
         }
         let id = client_id.clone();
-        let Some(filters) = self.with(move |store, _| store.filters(&id)).await? else {
+        let Some(filters) = self.with_store(move |store, _| store.filters(&id)).await? else {
             self.node
                 .propose(&client_id, own.began, Stage::Missing)
                 .await?;
@@ -608,7 +614,7 @@ impl Adopter {
             outcome = outcome.and(self.collect_from(member, below, &mut unsettled).await);
         }
         // also without new pages, since late messages may have waited for the end of a hand-over
-        self.settle().await?;
+        self.queue_undelivered().await?;
         outcome?;
         let is_heard = |node: &NodeId| *node == dead || awaited.contains(node);
         Ok(self.node.senders().iter().all(is_heard))
@@ -617,7 +623,7 @@ impl Adopter {
     /// Collects from all members, and from the adopters of the dead ones. No session is left here, so whatever those adopters
     /// forward later is for other nodes.
     async fn collect_last(&self) -> Outcome<()> {
-        let (to, index) = (self.dead, self.proposer.look(Machine::applied));
+        let (to, index) = (self.dead, self.proposer.with_tables(Machine::applied));
         let awaited = self.node.awaited();
         if self.collect(index).await? {
             return Ok(());
@@ -625,7 +631,9 @@ impl Adopter {
         let mut absent = self.node.senders();
         absent.retain(|node| *node != to && !awaited.contains(node));
         for dead in absent {
-            let adopter = self.proposer.look(|tables| tables.adopter_if_dead(dead));
+            let adopter = self
+                .proposer
+                .with_tables(|tables| tables.adopter_if_dead(dead));
             let adopter = adopter
                 .filter(|_| self.may_ask_adopters())
                 .ok_or(HandOverError::ThirdNode)?;
@@ -641,7 +649,7 @@ impl Adopter {
     pub(super) fn deliver_all_to(&self, to: NodeId, index: u64) -> BoxFuture<'_, Outcome<()>> {
         Box::pin(async move {
             self.proposer.applied_here(index).await;
-            self.settle().await?;
+            self.queue_undelivered().await?;
             self.deliver_to(to).await
         })
     }
@@ -661,7 +669,7 @@ impl Adopter {
             *unsettled += usize::from(last.is_some());
             self.receive(member, entries).await?;
             if *unsettled >= UNSETTLED_PAGES_MAX {
-                self.settle().await?;
+                self.queue_undelivered().await?;
                 *unsettled = 0;
             }
             (shard, receipt) = (shard + usize::from(last.is_none()), last);
@@ -675,7 +683,7 @@ impl Adopter {
             holder.exchange.blank_fenced_wills(sender, &mut batch);
             // outboxes are collected one after the other, so a will could get behind its client's later messages
             self.count_dropped_wills(holder.exchange.drop_superseded_wills(&mut batch));
-            self.with(move |store, targets| store.receive(batch, targets))
+            self.with_store(move |store, targets| store.receive(batch, targets))
                 .await?;
         }
         Ok(())
@@ -693,12 +701,14 @@ impl Adopter {
     }
 
     async fn deliver_to(&self, to: NodeId) -> Outcome<()> {
-        let adopter = self.proposer.look(|tables| tables.adopter_if_dead(to));
+        let adopter = self
+            .proposer
+            .with_tables(|tables| tables.adopter_if_dead(to));
         let _turn = self.delivering.lock().await;
         let mut page = Vec::new();
         loop {
             page = self
-                .with(move |store, _| store.parcels(to.0.get(), &page))
+                .with_store(move |store, _| store.parcels(to.0.get(), &page))
                 .await?;
             if page.is_empty() {
                 return Ok(());
@@ -737,7 +747,7 @@ impl Adopter {
         }
     }
 
-    async fn with<T: Send + 'static>(
+    async fn with_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut dyn OrphanedStore, &ForwardTargets) -> io::Result<T> + Send + 'static,
     ) -> Outcome<T> {
@@ -763,7 +773,7 @@ impl Adopter {
     /// Calls that follow a failed one are dropped.
     async fn run_calls(&self) {
         let calls = std::mem::take(&mut *lock(&self.calls));
-        let targets = self.proposer.look(|tables| ForwardTargets {
+        let targets = self.proposer.with_tables(|tables| ForwardTargets {
             heir: self.proposer.me().0.get(),
             members: tables
                 .nodes()

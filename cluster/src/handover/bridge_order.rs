@@ -42,7 +42,9 @@ impl HandOvers {
             return;
         }
         self.bridge_order.last_cut.fetch_max(cut, Relaxed);
-        let old_holder = self.proposer.look(|tables| tables.move_of(client_id));
+        let old_holder = self
+            .proposer
+            .with_tables(|tables| tables.move_of(client_id));
         let arriving = self.await_arrival_everywhere(cut, old_holder.map(|moved| moved.from));
         // after a failure the bridge itself waits
         let _ = timeout(HAND_OVER_WAIT, arriving).await;
@@ -51,7 +53,7 @@ impl HandOvers {
     /// Returns when a bridge on this node may connect.
     pub(super) async fn await_bridge_order(&self) {
         let (me, order) = (self.proposer.me(), &self.bridge_order);
-        let restarted_at = self.proposer.look(|tables| tables.last_death_of(me));
+        let restarted_at = self.proposer.with_tables(|tables| tables.last_death_of(me));
         let index = restarted_at.max(order.last_cut.load(Relaxed));
         if order.passed.load(Relaxed) >= index {
             return;
@@ -80,7 +82,7 @@ impl HandOvers {
             return Ok(());
         }
         let mut present = Vec::new();
-        for row in self.proposer.look(members_with_messages) {
+        for row in self.proposer.with_tables(members_with_messages) {
             if row.is_live && (row.node == self.proposer.me() || self.is_linked(row.node)) {
                 present.push(row.node);
             } else if Some(row.node) != adopted

@@ -66,13 +66,13 @@ impl HandOvers {
             let members = self.proposer.others();
             lock(&self.bypass.heard).retain(|node, _| members.contains(node));
             for node in members {
-                self.silence(node);
+                self.silent_for(node);
             }
             next_tick(TICK).await;
         }
     }
 
-    pub(super) fn silence(&self, node: NodeId) -> Duration {
+    pub(super) fn silent_for(&self, node: NodeId) -> Duration {
         let link = self.proposer.peers().link(node);
         let received = link.map(|link| link.metrics().received_bytes);
         let mut heard = lock(&self.bypass.heard);
@@ -88,7 +88,7 @@ impl HandOvers {
     }
 
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
-        node != self.proposer.me() && self.silence(node) >= self.silence_max()
+        node != self.proposer.me() && self.silent_for(node) >= self.silence_max()
     }
 
     /// Whether neither this node nor the leader hears the member. Such a member has no lease.
@@ -108,7 +108,7 @@ impl HandOvers {
         let time = since.at.elapsed();
         match self.proposer.leader() {
             _ if self.proposer.term() != since.term => false,
-            Some(leader) if leader == self.proposer.me() => self.silence(node) >= time,
+            Some(leader) if leader == self.proposer.me() => self.silent_for(node) >= time,
             _ if self.proposer.protocol_level() < ProtocolLevel::REPLICAS => true,
             Some(leader) => self
                 .ask_peer(leader, &Question::SilentFor { node, time })
@@ -193,7 +193,7 @@ impl HandOvers {
         self.ask_peer(running.to, &Question::Reissue { node, index })
             .await?;
         // check here whether a will was reissued since the freeze: the new holder may not have applied that entry yet
-        let is_undisturbed = self.proposer.look(Machine::last_death) < running.began;
+        let is_undisturbed = self.proposer.with_tables(Machine::last_death) < running.began;
         is_undisturbed.then_some(()).ok_or(HandOverError::Ended)
     }
 
@@ -226,7 +226,7 @@ impl HandOvers {
         let has_had = |name| self.holder.exchange.intake().has_will(name);
         let wills = self
             .proposer
-            .look(|tables| tables.fenced_wills(node, has_had));
+            .with_tables(|tables| tables.fenced_wills(node, has_had));
         let deltas = wills.iter().map(|(id, client_id)| Delta::WillReissued {
             id: *id,
             client_id: client_id.as_ref().into(),
@@ -271,7 +271,10 @@ impl HandOvers {
     /// Waits until the holder has received all messages that this node has matched, and the copies that it forwarded have
     /// arrived here and on the awaited members that answer.
     async fn await_forwarded(&self, holder: NodeId) -> Outcome<()> {
-        let (from, index) = (self.proposer.me(), self.proposer.look(Machine::applied));
+        let (from, index) = (
+            self.proposer.me(),
+            self.proposer.with_tables(Machine::applied),
+        );
         self.ask_peer(holder, &Question::Arrived { from, index })
             .await?;
         // the holder matched the forwarded copies below this index

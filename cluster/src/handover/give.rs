@@ -47,7 +47,7 @@ impl HandOvers {
     pub async fn give_all(&self) {
         let me = self.proposer.me();
         for pass in 0_usize.. {
-            let held = self.proposer.look(|tables| tables.held_by(me));
+            let held = self.proposer.with_tables(|tables| tables.held_by(me));
             if held.is_empty() && self.has_given_all().await {
                 return;
             }
@@ -83,7 +83,7 @@ impl HandOvers {
         let me = self.proposer.me();
         let (has_dropped, index) = self
             .proposer
-            .look(|tables| (tables.ended_of(me).is_empty(), tables.applied()));
+            .with_tables(|tables| (tables.ended_of(me).is_empty(), tables.applied()));
         if !has_dropped
             || !self.holder.lease.is_current()
             || self.await_arrival(&self.awaited(), index).await.is_err()
@@ -120,7 +120,9 @@ impl HandOvers {
         lock(&self.giving).insert((began, client_id.clone()), giving);
         self.thaw_at_end(client_id.clone(), began);
         loop {
-            if let Reply::Filters(filters) = self.step(&client_id, began, Step::Freeze).await? {
+            if let Reply::Filters(filters) =
+                self.request_step(&client_id, began, Step::Freeze).await?
+            {
                 self.recheck_full().await?;
                 let has_queue =
                     self.moves_in_pages() && self.range_bytes(&client_id, began).await? > 0;
@@ -152,7 +154,7 @@ impl HandOvers {
             .await?;
         loop {
             if let Reply::Copy(mut copy) = self
-                .step(client_id, began, Step::Copy { cut, is_whole })
+                .request_step(client_id, began, Step::Copy { cut, is_whole })
                 .await?
             {
                 while self.giving_bytes() > COPIES_BYTES_MAX {

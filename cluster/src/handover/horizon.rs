@@ -87,7 +87,7 @@ impl HandOvers {
     /// are forwarded late.
     pub(super) fn awaited(&self) -> Vec<NodeId> {
         let mut members = self.proposer.others();
-        self.proposer.look(|tables| {
+        self.proposer.with_tables(|tables| {
             members.retain(|node| {
                 !tables.is_down(*node) && tables.node(*node).is_some_and(|row| row.is_live)
             });
@@ -128,7 +128,7 @@ impl HandOvers {
         let note = |&node: &NodeId| {
             let now = self
                 .proposer
-                .look(|tables| tables.died_at(node).filter(|_| tables.is_finalised(node)));
+                .with_tables(|tables| tables.died_at(node).filter(|_| tables.is_finalised(node)));
             let mut peers = lock(&self.horizon.peers);
             let known = &mut peers.entry(node).or_default().finalised;
             // keep an earlier value: a paused process begins a new incarnation, which resets the tables' flag, before it
@@ -205,7 +205,7 @@ impl HandOvers {
     /// For a dead member, the log index below which the messages in its store were matched. That is its death, unless an
     /// adopter can add the messages that it relays.
     fn stored_below(&self, node: NodeId) -> Option<u64> {
-        self.proposer.look(|tables| {
+        self.proposer.with_tables(|tables| {
             let died_at = tables.died_at(node)?;
             let is_adoptable = self.is_adoptable(tables, node);
             Some(if is_adoptable { u64::MAX } else { died_at })

@@ -296,7 +296,7 @@ impl HandOvers {
         });
         proposer.answer_with(Arc::<Self>::downgrade(&hand_overs));
         proposer.spawn(hand_overs.clone().watch_silence());
-        proposer.spawn(hand_overs.clone().tend());
+        proposer.spawn(hand_overs.clone().run_periodic_work());
         proposer.spawn(hand_overs.clone().keep_tidy());
         if hand_overs.holder.estates.is_some() || proposer.replication().is_some() {
             proposer.spawn(hand_overs.clone().watch_dead_nodes());
@@ -324,7 +324,7 @@ impl HandOvers {
             full: full.keys().map(|node| node.0.get()).collect(),
             wound_up: self.note_finalised(&members),
             arrived: self.horizon.arrived(),
-            applied: self.proposer.look(Machine::applied),
+            applied: self.proposer.with_tables(Machine::applied),
         });
         async {
             let replies = replies.await.into_iter();
@@ -392,7 +392,7 @@ impl HandOvers {
                 }
                 Question::Wills { client_id, index } => self.confirm_wills(&client_id, index).await,
                 Question::Silent { node } if self.is_silent(node) => Ok(Response::Done),
-                Question::SilentFor { node, time } if self.silence(node) >= time => {
+                Question::SilentFor { node, time } if self.silent_for(node) >= time => {
                     Ok(Response::Done)
                 }
                 Question::Silent { .. } | Question::SilentFor { .. } => {
@@ -414,7 +414,7 @@ impl HandOvers {
 
     /// The periodic work that may wait long for peers: aborts stuck hand-overs, and finds out up to which log index all
     /// messages have arrived.
-    async fn tend(self: Arc<Self>) {
+    async fn run_periodic_work(self: Arc<Self>) {
         loop {
             next_tick(TIDY_PERIOD).await;
             if self.holder.lease.is_current() {
@@ -456,7 +456,7 @@ impl HandOvers {
             running.to == me && !lock(&self.taking).contains(*client_id)
                 || running.from == me && !self.is_linked(running.to)
         };
-        let stuck: Vec<_> = self.proposer.look(|tables| {
+        let stuck: Vec<_> = self.proposer.with_tables(|tables| {
             let stuck = tables.moves().filter(is_stuck);
             stuck
                 .map(|(client_id, running)| (client_id.clone(), running.began))
@@ -527,15 +527,17 @@ impl HandOvers {
 
     fn move_begun_at(&self, client_id: &str, began: u64) -> Option<Move> {
         self.proposer
-            .look(|tables| tables.move_begun_at(client_id, began))
+            .with_tables(|tables| tables.move_begun_at(client_id, began))
     }
 
     fn holds(&self, client_id: &str) -> bool {
-        self.proposer.look(|tables| tables.holder_of(client_id)) == Some(self.proposer.me())
+        self.proposer
+            .with_tables(|tables| tables.holder_of(client_id))
+            == Some(self.proposer.me())
     }
 
     fn died_at(&self, node: NodeId) -> Option<u64> {
-        self.proposer.look(|tables| tables.died_at(node))
+        self.proposer.with_tables(|tables| tables.died_at(node))
     }
 
     fn has_batches(&self) -> bool {
@@ -552,7 +554,7 @@ impl HandOvers {
 
     /// Has the client's shard take a step of a running hand-over. Entries are applied on this same thread, so the shard gets
     /// the step before any notice of the hand-over's end.
-    async fn step(&self, client_id: &str, began: u64, step: Step) -> Outcome<Reply> {
+    async fn request_step(&self, client_id: &str, began: u64, step: Step) -> Outcome<Reply> {
         if self.move_begun_at(client_id, began).is_none() {
             return Err(HandOverError::Ended);
         }

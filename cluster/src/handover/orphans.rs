@@ -54,7 +54,7 @@ impl HandOvers {
             None => !self.is_linked(node) || self.is_silent(node),
         };
         is_orphaned
-            && self.proposer.look(|tables| {
+            && self.proposer.with_tables(|tables| {
                 !tables.is_finalised(node) && tables.adopter_of(node) == Some(self.proposer.me())
             })
     }
@@ -65,7 +65,7 @@ impl HandOvers {
     }
 
     async fn run_adoption(self: Arc<Self>, dead: NodeId, began: Instant) {
-        let Some(row) = self.proposer.look(|tables| tables.node(dead)) else {
+        let Some(row) = self.proposer.with_tables(|tables| tables.node(dead)) else {
             return;
         };
         let opened = match &self.holder.estates {
@@ -107,10 +107,10 @@ impl HandOvers {
             // `dead-node-timeout`
             let (died_at, timeouts) = self
                 .proposer
-                .look(|tables| (tables.died_at(dead), tables.timeouts()));
+                .with_tables(|tables| (tables.died_at(dead), tables.timeouts()));
             let away_for = self
                 .proposer
-                .silence(dead, began)
+                .silent_for(dead, began)
                 .max(self.unlinked_for(dead));
             if died_at.is_some()
                 && timeouts.is_some_and(|limits| away_for >= limits.dead_node)

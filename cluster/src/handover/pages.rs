@@ -258,7 +258,9 @@ impl HandOvers {
     /// Aborts a move from this node that is still copying its queue, for a client that has come back here. A client behind a
     /// round-robin balancer could otherwise chase its session for ever.
     pub(super) async fn void_long_move(&self, client_id: &str) {
-        let running = self.proposer.look(|tables| tables.move_of(client_id));
+        let running = self
+            .proposer
+            .with_tables(|tables| tables.move_of(client_id));
         if let Some(running) = running.filter(|own| self.is_giving_queue(own.began, client_id)) {
             // if this fails, the client waits for the move as for any other
             let _ = self.propose(client_id, running.began, Stage::Void).await;

@@ -27,7 +27,7 @@ impl HandOvers {
     /// or this node is cut off from the cluster.
     pub async fn give_connected(&self) {
         let me = self.proposer.me();
-        let mut clients = self.proposer.look(|tables| tables.held_by(me));
+        let mut clients = self.proposer.with_tables(|tables| tables.held_by(me));
         clients.retain(|client_id| {
             self.proposer
                 .client(client_id)
@@ -112,7 +112,7 @@ impl HandOvers {
                 .await;
             sleep(PERIOD).await;
             // a session counts as moved only when the store has deleted it, which also removes its routes
-            self.proposer.look(|tables| {
+            self.proposer.with_tables(|tables| {
                 let is_held = |client_id: &str| tables.holder_of(client_id) == Some(me);
                 clients.retain(|client_id| is_held(client_id) || tables.is_moving(client_id, me));
             });

@@ -33,7 +33,9 @@ impl HandOvers {
         self.pages.note_waiting(client_id);
         let connection = || self.proposer.client(client_id).0?.connected;
         let (term, earlier) = (self.proposer.term(), connection());
-        let holder = self.proposer.look(|tables| tables.holder_of(client_id));
+        let holder = self
+            .proposer
+            .with_tables(|tables| tables.holder_of(client_id));
         let bringing = async {
             self.void_long_move(client_id).await;
             let taken = self.take(client_id).await;
@@ -52,7 +54,7 @@ impl HandOvers {
             tables.holder_of(client_id) == holder && tables.move_of(client_id).is_none()
         };
         if outcome == Ok(Ok(()))
-            || outcome == Ok(Err(HandOverError::Ended)) && !self.proposer.look(has_stayed)
+            || outcome == Ok(Err(HandOverError::Ended)) && !self.proposer.with_tables(has_stayed)
         {
             self.pages.forget_waiting(client_id);
             return true;
@@ -82,13 +84,13 @@ impl HandOvers {
             let is_away = node != self.proposer.me() && (!holder.is_live || !self.is_linked(node));
             Some(is_away && !tables.is_down(node))
         };
-        self.holder.lease.is_current() && self.proposer.look(awaits) == Some(true)
+        self.holder.lease.is_current() && self.proposer.with_tables(awaits) == Some(true)
     }
 
     /// Whether only the link to the session's holder has failed, and no other node can open the holder's store. No timeout
     /// ends that.
     async fn is_behind_broken_link(&self, client_id: &str) -> bool {
-        let holder = self.proposer.look(|tables| {
+        let holder = self.proposer.with_tables(|tables| {
             let holder = tables.node(tables.holder_of(client_id)?)?;
             (holder.is_live && !self.is_adoptable(tables, holder.node)).then_some(holder.node)
         });
@@ -104,7 +106,9 @@ impl HandOvers {
         let permit = self.permits.clone().acquire_many_owned(permits).await;
         let permit = permit.map_err(|_| HandOverError::NoRoom)?;
         let death = self.await_wills().await;
-        if self.proposer.look(|tables| tables.is_moving(client_id, me))
+        if self
+            .proposer
+            .with_tables(|tables| tables.is_moving(client_id, me))
             || lock(&self.taking).contains(client_id)
         {
             drop(permit);
@@ -116,7 +120,7 @@ impl HandOvers {
         }
         let holder = self
             .proposer
-            .look(|tables| tables.node(tables.holder_of(client_id)?));
+            .with_tables(|tables| tables.node(tables.holder_of(client_id)?));
         let Some(holder) = holder.filter(|holder| holder.node != me) else {
             return Ok(());
         };
@@ -169,7 +173,9 @@ impl HandOvers {
             })
             .await;
         // the tables decide, not the answer: a proposal that reached the log twice is refused the second time
-        let own = self.proposer.look(|tables| tables.move_of(client_id));
+        let own = self
+            .proposer
+            .with_tables(|tables| tables.move_of(client_id));
         let Some(own) = own.filter(|own| own.to == node) else {
             return frozen.and(Err(HandOverError::Ended));
         };
@@ -194,7 +200,8 @@ impl HandOvers {
                 .await?;
         }
         let groups = groups_of(&filters);
-        self.step(client_id, began, Step::Shadow(filters)).await?;
+        self.request_step(client_id, began, Step::Shadow(filters))
+            .await?;
         let cut = self.propose(client_id, began, Stage::Cut).await?;
         let question = Question::Copy {
             client_id: client_id.into(),
@@ -227,7 +234,7 @@ impl HandOvers {
             self.propose(client_id, began, Stage::Copied { shared_upto })
                 .await?;
         }
-        self.step(client_id, began, Step::Adopt { cut, copy })
+        self.request_step(client_id, began, Step::Adopt { cut, copy })
             .await?;
         self.note_bridge_move(client_id, cut).await;
         // There is no need to wait until every node has applied these routes, which would take a whole lease while a member

@@ -37,7 +37,7 @@ impl HandOvers {
     /// `holder-timeout` at most. Returns the log index of the last death or reissue.
     pub(super) async fn await_wills(&self) -> u64 {
         loop {
-            let death = self.proposer.look(Machine::last_death);
+            let death = self.proposer.with_tables(Machine::last_death);
             if !self.waits_for_wills(death) {
                 return death;
             }
@@ -52,7 +52,7 @@ impl HandOvers {
             loop {
                 let question = Question::Wills {
                     client_id: client_id.into(),
-                    index: index.max(self.proposer.look(Machine::applied)),
+                    index: index.max(self.proposer.with_tables(Machine::applied)),
                 };
                 match self.ask_peer(peer, &question).await {
                     Ok(Response::Stamp(ns)) => return self.holder.exchange.pass_stamp(ns),
@@ -101,14 +101,14 @@ impl HandOvers {
         }
         will_wait.since = will_wait.since.filter(|since| {
             since.elapsed() < self.holder.holder_timeout
-                && self.proposer.look(Machine::has_undelayed_wills)
+                && self.proposer.with_tables(Machine::has_undelayed_wills)
         });
         will_wait.since.is_some()
     }
 
     /// Fails if a current member's incarnation has ended, or a will was reissued, after the entry at `death`.
     pub(super) fn no_death_since(&self, death: u64) -> Outcome<()> {
-        let is_last = self.proposer.look(Machine::last_death) == death;
+        let is_last = self.proposer.with_tables(Machine::last_death) == death;
         is_last.then_some(()).ok_or(HandOverError::Ended)
     }
 
@@ -116,7 +116,7 @@ impl HandOvers {
     /// current incarnation, because the previous one's published wills are unknown.
     pub(super) fn floor_of_wills(&self) -> Option<u64> {
         if self.has_begun() {
-            lock(&self.holder.wills).floor()
+            lock(&self.holder.wills).lowest_matched_index()
         } else {
             Some(0)
         }
@@ -125,13 +125,15 @@ impl HandOvers {
     /// Whether the tables show this node's current incarnation.
     fn has_begun(&self) -> bool {
         let incarnation = lock(&self.holder.clients).incarnation();
-        let own = self.proposer.look(|tables| tables.node(self.proposer.me()));
+        let own = self
+            .proposer
+            .with_tables(|tables| tables.node(self.proposer.me()));
         own.is_some_and(|row| row.boot == incarnation)
     }
 
     /// Called when an incarnation of this node has begun.
     pub(crate) fn handle_begun(&self) {
-        let index = self.proposer.look(Machine::applied);
+        let index = self.proposer.with_tables(Machine::applied);
         self.begun_by.store(index, Ordering::Relaxed);
     }
 }

@@ -355,7 +355,7 @@ impl Machine {
         }
         let (node, number) = (claim.node, claim.number);
         let will = will.map(|name| (claim.client_id.clone(), name));
-        let verdict = self.judge(index, claim);
+        let verdict = self.decide_claim(index, claim);
         if let (Verdict::Granted { .. }, Some((client_id, name))) = (&verdict, will) {
             self.state
                 .recent_wills
@@ -387,7 +387,7 @@ impl Machine {
         self.state.protocol_level >= ProtocolLevel::LOGIN_KEYS
     }
 
-    fn judge(&mut self, index: u64, claim: Claim) -> Verdict {
+    fn decide_claim(&mut self, index: u64, claim: Claim) -> Verdict {
         let mut is_held_here = false;
         if let Some(row) = self.state.clients.get(&claim.client_id) {
             // a session without a login key, such as one from before authentication was on, goes to any client with its id

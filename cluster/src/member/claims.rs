@@ -164,7 +164,9 @@ impl Member {
         if proposer.applied_here(agreed.index).await {
             let is_held = matches!(agreed.answer, Answer::Claim(Verdict::HeldBy(_)));
             match self.claim_agreed(&claim, &agreed.answer) {
-                Some(claims::Verdict::HeldElsewhere) if is_held => self.bring(asked).await,
+                Some(claims::Verdict::HeldElsewhere) if is_held => {
+                    self.move_session_here(asked).await
+                }
                 Some(verdict) => self.answer(asked, verdict),
                 None => self.await_election(asked).await,
             }
@@ -200,7 +202,7 @@ impl Member {
 
     /// Tries to move the session here from the node that holds it, and answers the shard. The shard repeats its claim on
     /// success, and after a failure that will pass.
-    async fn bring(&self, asked: &claims::Claim) {
+    async fn move_session_here(&self, asked: &claims::Claim) {
         // three quarters of `connect-timeout`
         let limit = self.claim_max * 3 / 2;
         let verdict = match self.hand_overs.get() {

@@ -32,7 +32,8 @@ impl Member {
             publishers.any(|node| node != proposer.me())
         };
         self.lease.is_current()
-            && proposer.look(|tables| tables.orders_wills() && (has_will || is_elsewhere(tables)))
+            && proposer
+                .with_tables(|tables| tables.orders_wills() && (has_will || is_elsewhere(tables)))
     }
 
     /// Waits for the earlier wills of a client whose claim was granted at `index`. The wait for a silent node lasts until
@@ -44,11 +45,11 @@ impl Member {
         let Some(hand_overs) = self
             .hand_overs
             .get()
-            .filter(|_| proposer.look(Machine::orders_wills))
+            .filter(|_| proposer.with_tables(Machine::orders_wills))
         else {
             return;
         };
-        let (wills, closing, recent) = proposer.look(|tables| {
+        let (wills, closing, recent) = proposer.with_tables(|tables| {
             (
                 tables.pending_wills(client_id),
                 tables.closing_nodes(client_id),
@@ -82,7 +83,7 @@ impl Member {
     /// that it has published have arrived.
     async fn publish_in_place_of(proposer: &Proposer, claim: &Claim, silent: &[NodeId]) {
         let client_id = claim.client_id.as_str();
-        let (wills, closing) = proposer.look(|tables| {
+        let (wills, closing) = proposer.with_tables(|tables| {
             (
                 tables.pending_wills(client_id),
                 tables.closing_nodes(client_id),
@@ -119,7 +120,7 @@ impl Member {
     /// Builds the log entry for a claim. If the protocol level allows, the entry carries the id of the connection's will, so
     /// that the client's next node knows the will even if this node never announces it.
     pub(super) fn claim_entry(&self, claim: Claim, has_will: bool) -> ClientEntry {
-        if has_will && self.proposer().look(Machine::orders_wills) {
+        if has_will && self.proposer().with_tables(Machine::orders_wills) {
             let name = self.replica.will_id(claim.connection);
             ClientEntry::ClaimWithWill { claim, name }
         } else {
@@ -130,11 +131,11 @@ impl Member {
     /// Tells the shard which wills must not follow the CONNACK of connection `number`.
     pub(super) fn send_earlier_wills(&self, asked: &claims::Claim, number: u64) {
         let proposer = self.proposer();
-        if !proposer.look(Machine::orders_wills) {
+        if !proposer.with_tables(Machine::orders_wills) {
             return;
         }
-        let (mut names, stamp_ns) =
-            proposer.look(|tables| (tables.will_names(&asked.client_id), tables.will_stamp_ns()));
+        let (mut names, stamp_ns) = proposer
+            .with_tables(|tables| (tables.will_names(&asked.client_id), tables.will_stamp_ns()));
         names.retain(|name| *name != self.replica.will_id(number));
         if !names.is_empty() {
             // advance the clock, so that what this connection retains is newer than a will that has not arrived here
@@ -148,7 +149,7 @@ impl Member {
     /// Announces that a client's earlier wills are superseded, now that the client has its CONNACK. Their rows stayed until
     /// now in case the client never got one.
     pub(super) fn announce_superseded(proposer: &Proposer, client_id: &str, mut names: Vec<u64>) {
-        proposer.look(|tables| names.retain(|name| !tables.is_superseded(client_id, *name)));
+        proposer.with_tables(|tables| names.retain(|name| !tables.is_superseded(client_id, *name)));
         if !names.is_empty() {
             let client_id = client_id.into();
             proposer.push(vec![Delta::WillsSuperseded { client_id, names }]);
@@ -158,7 +159,7 @@ impl Member {
     /// Announces that a shard has published a will, matched at the log index `index`, and has committed the results.
     pub(super) fn announce_published(&self, client_id: &str, name: u64, index: u64) {
         let proposer = self.proposer();
-        if proposer.look(Machine::orders_wills) {
+        if proposer.with_tables(Machine::orders_wills) {
             proposer.push(vec![Delta::WillPublished {
                 client_id: client_id.into(),
                 name,

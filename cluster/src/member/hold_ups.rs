@@ -76,12 +76,12 @@ impl Member {
         let proposer = self.proposer();
         let silence = match node == proposer.me() {
             true => Duration::ZERO,
-            false => proposer.silence(node, self.started),
+            false => proposer.silent_for(node, self.started),
         };
         let heard_ms = wall_ms().saturating_sub(millis(silence));
         let due_ms = match will.delay_secs {
             0 => {
-                let dead_node = proposer.look(Machine::timeouts)?.dead_node;
+                let dead_node = proposer.with_tables(Machine::timeouts)?.dead_node;
                 heard_ms.saturating_sub(millis(dead_node * UNNOTICED_TIMEOUTS))
             }
             // a Will Delay Interval is no hold-up

@@ -143,7 +143,7 @@ impl Member {
         for message in restored {
             match message {
                 ToCluster::Marked(serial) => _ = exchange.intake().note(serial),
-                message => hold(&mut clients, message),
+                message => record_held_session(&mut clients, message),
             }
         }
         exchange.intake().guard(settings.lease.clone());
@@ -268,7 +268,7 @@ impl Member {
     }
 }
 
-fn hold(clients: &mut OwnClients, message: ToCluster) {
+fn record_held_session(clients: &mut OwnClients, message: ToCluster) {
     if let ToCluster::Held {
         client_id,
         username,

@@ -10,7 +10,7 @@ use corqtt_port::locks::lock;
 use corqtt_port::routes::{Batch, CumulativeAck};
 use corqtt_topics::ShardId;
 
-use super::{Member, hold};
+use super::{Member, record_held_session};
 use crate::entry::Delta;
 
 impl Member {
@@ -54,7 +54,7 @@ impl Member {
                     connection: number,
                 }]);
             }
-            held @ ToCluster::Held { .. } => hold(&mut lock(&self.clients), held),
+            held @ ToCluster::Held { .. } => record_held_session(&mut lock(&self.clients), held),
             ToCluster::Marked(serial) => _ = self.exchange.intake().note(serial),
             ToCluster::Reply(ticket, reply) => {
                 if let Some(hand_overs) = self.hand_overs.get() {

@@ -106,7 +106,7 @@ impl OwnWills {
 
     /// The lowest log index at which this node looked up the subscribers of a published will that is still in the cluster's
     /// tables. If this node died now, another node would publish such a will again, so hand-overs must allow for it.
-    pub(crate) fn floor(&self) -> Option<u64> {
+    pub(crate) fn lowest_matched_index(&self) -> Option<u64> {
         self.published.front().map(|(_, index)| *index)
     }
 
@@ -333,7 +333,7 @@ mod tests {
         }
         let floors = [1, 2, 3].map(|ticket| {
             wills.handle_settled(ticket);
-            wills.floor()
+            wills.lowest_matched_index()
         });
         assert_eq!(floors, [Some(10), Some(30), None]);
     }

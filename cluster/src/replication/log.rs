@@ -116,7 +116,7 @@ pub(super) fn index_of(id: Option<Id>) -> u64 {
     id.map_or(0, |id| id.index)
 }
 
-fn alone(id: ReplicaId) -> Members {
+fn single_voter(id: ReplicaId) -> Members {
     Membership::new(vec![BTreeSet::from([id])], None)
 }
 
@@ -196,7 +196,7 @@ impl Log {
         self.save_vote(Vote::new(term, id))?;
         self.append([Entry {
             log_id: LogId::new(CommittedLeaderId::new(term, id), index_of(self.last()) + 1),
-            payload: EntryPayload::Membership(alone(id)),
+            payload: EntryPayload::Membership(single_voter(id)),
         }])
     }
 
@@ -328,7 +328,7 @@ impl Log {
     }
 
     /// The entries of a range without their rows, which openraft needs only for sending.
-    pub(super) fn outline(&self, range: Range<u64>) -> Vec<Entry<Types>> {
+    pub(super) fn entries_without_rows(&self, range: Range<u64>) -> Vec<Entry<Types>> {
         let entry = |&(log_id, extent): &(Id, Extent)| {
             let payload = match self.index.memberships.get(&log_id.index) {
                 Some(stored) => EntryPayload::Membership(stored.membership().clone()),
@@ -383,7 +383,7 @@ impl ReplicaLog {
         if let Some(id) = founder {
             let first = Some(LogId::new(CommittedLeaderId::new(1, id), 1));
             index.purged.last_log_id = first;
-            index.purged.last_membership = StoredMembership::new(first, alone(id));
+            index.purged.last_membership = StoredMembership::new(first, single_voter(id));
             (index.vote, index.committed) = (Some(Vote::new(1, id)), 1);
         }
         let segments = Segments::create(&replica.join(DIRECTORY), &index.state())?;

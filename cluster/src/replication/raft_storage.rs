@@ -52,7 +52,9 @@ impl RaftLogReader<Types> for RaftStorage {
         &mut self,
         range: R,
     ) -> Outcome<Vec<Entry<Types>>> {
-        Ok(self.log().outline(crate::raft::indexes(&range)))
+        Ok(self
+            .log()
+            .entries_without_rows(crate::raft::indexes(&range)))
     }
 
     async fn limited_get_log_entries(
@@ -69,7 +71,9 @@ impl RaftLogReader<Types> for RaftStorage {
             .log()
             .read(start..end, REQUEST_BYTES_MAX)
             .map_err(failed)?;
-        let mut entries = self.log().outline(start..start + rows.len() as u64);
+        let mut entries = self
+            .log()
+            .entries_without_rows(start..start + rows.len() as u64);
         for (entry, rows) in entries.iter_mut().zip(rows) {
             if let EntryPayload::Normal(proposal) = &mut entry.payload {
                 proposal.0 = rows;

@@ -145,7 +145,7 @@ impl Replication {
     }
 
     /// The replicas that this node leads.
-    pub(super) fn led(&self) -> Vec<Arc<LocalReplica>> {
+    pub(super) fn led_replicas(&self) -> Vec<Arc<LocalReplica>> {
         let registry = lock(&self.registry);
         let open = registry.values().filter_map(|(weak, _)| weak.upgrade());
         open.filter(|replica| replica.leads()).collect()
@@ -153,13 +153,15 @@ impl Replication {
 
     /// Whether this node may write to the store of `owner` now.
     pub(crate) fn leads(&self, owner: NodeId) -> bool {
-        self.led().iter().any(|replica| replica.owner == owner)
+        self.led_replicas()
+            .iter()
+            .any(|replica| replica.owner == owner)
     }
 
     /// Opens the store of a dead node that this node leads. Blocks.
     pub(crate) fn adopt(&self, owner: NodeId, name: &str) -> io::Result<Box<dyn OrphanedStore>> {
         let replica = self
-            .led()
+            .led_replicas()
             .into_iter()
             .find(|replica| replica.owner == owner);
         let found =
@@ -216,7 +218,7 @@ impl Replication {
 
     fn reports(&self) -> Reports {
         let mut reports = Reports::new();
-        for replica in self.led() {
+        for replica in self.led_replicas() {
             let own = Follower {
                 is_current: true,
                 ..Follower::default()

@@ -98,7 +98,7 @@ impl Task {
             if let Some(owner) =
                 owner.filter(|owner| owner.placement.replicas.contains_key(&replica.id()))
             {
-                let next = self.step(&view, owner).await?;
+                let next = self.act_on_view(&view, owner).await?;
                 while self.proposal.try_join_next().is_some() {}
                 if let Some(next) =
                     next.filter(|next| *next != owner.placement && self.proposal.is_empty())
@@ -128,7 +128,11 @@ impl Task {
     }
 
     /// Acts on a view. Returns the placement that the store should have next.
-    async fn step(&mut self, view: &View, owner: &NodeView) -> io::Result<Option<Placement>> {
+    async fn act_on_view(
+        &mut self,
+        view: &View,
+        owner: &NodeView,
+    ) -> io::Result<Option<Placement>> {
         let (replica, placement) = (self.replica.clone(), &owner.placement);
         let id = replica.id();
         if self.version.0 != owner.version {
@@ -218,7 +222,7 @@ impl Task {
         if !is_elected {
             replica.set_leader(None);
             (self.leader, self.stall) = (None, None);
-            let canvassed = self.canvass(placement, &members).await;
+            let canvassed = self.probe_voters(placement, &members).await;
             let is_outrun = canvassed.is_err();
             match canvassed {
                 Ok(behind)
@@ -346,7 +350,7 @@ impl Task {
     }
 
     /// The voters that accept this replica as their leader, and whose logs are not ahead of its own. Fails with one whose is.
-    async fn canvass(
+    async fn probe_voters(
         &self,
         placement: &Placement,
         members: &Members,

@@ -146,7 +146,7 @@ fn a_commit_waits_for_its_own_entry_and_fails_if_another_leader_has_replaced_tha
         world.shared().is_busy = false;
         world.pass(5).await;
         let node = adopter(world).expect("an adopter");
-        let led = world.replication(node).expect("it runs").led();
+        let led = world.replication(node).expect("it runs").led_replicas();
         let replica = led
             .iter()
             .find(|replica| replica.owner == id(OWNER))

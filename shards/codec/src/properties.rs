@@ -244,7 +244,7 @@ impl Own {
     /// Records a property if it is not forwarded unchanged. The property has `size` bytes, and `left` bytes of `raw` follow
     /// it.
     #[inline]
-    fn note(&mut self, id: u8, raw: &[u8], left: usize, size: usize) {
+    fn record_own_property(&mut self, id: u8, raw: &[u8], left: usize, size: usize) {
         if is_own(id) {
             let end = raw.len() - left;
             if let Some(range) = self.ranges.get_mut(self.count as usize) {
@@ -282,7 +282,9 @@ impl<'a> PublishProperties<'a> {
                 _ => {}
             }
             let size = property.whole.len();
-            properties.own.note(property.id, raw, left, size);
+            properties
+                .own
+                .record_own_property(property.id, raw, left, size);
         }
         properties
     }
@@ -355,7 +357,9 @@ impl<'a> PublishProperties<'a> {
                 _ => return Err(ErrorKind::PropertyNotAllowed.into()),
             }
             let left = reader.rest().len();
-            properties.own.note(id, raw, left, begins - left);
+            properties
+                .own
+                .record_own_property(id, raw, left, begins - left);
         }
         Ok((properties, will_delay))
     }

@@ -178,7 +178,7 @@ impl Outboxes {
     }
 
     /// The lowest Raft index at which an entry for that peer was matched.
-    pub(crate) fn floor(&self, peer: u64) -> Option<u64> {
+    pub(crate) fn lowest_matched_index(&self, peer: u64) -> Option<u64> {
         let outbox = self.peers.get(&peer)?;
         let in_memory = outbox.indexes.0.keys().next().copied();
         in_memory.into_iter().chain(outbox.gap.floor()).min()

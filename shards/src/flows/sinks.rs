@@ -65,7 +65,8 @@ impl Shard {
         let is_replay = match sender {
             Sender::Client(session, _) => {
                 let client_id = self.sessions[session].session.client_id();
-                client_id.starts_with(BRIDGE_ID_PREFIX) && captures.replays.note(client_id, message)
+                client_id.starts_with(BRIDGE_ID_PREFIX)
+                    && captures.replays.record_and_check_replay(client_id, message)
             }
             _ => false,
         };
@@ -168,7 +169,7 @@ impl Shard {
             }
         }
         let mut answers = answers?;
-        let waiter = awaits_caller.then(|| answers.promise());
+        let waiter = awaits_caller.then(|| answers.expect_answer());
         answers.close(self);
         waiter
     }

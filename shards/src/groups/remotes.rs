@@ -95,7 +95,7 @@ impl Remote {
     }
 
     /// Whether it wants a message now or, if this shard `gives_ahead`, soon.
-    pub(crate) fn wants(&self, gives_ahead: bool) -> bool {
+    pub(crate) fn wants_message(&self, gives_ahead: bool) -> bool {
         self.has_room_on_the_way() && (self.demand.now > 0 || gives_ahead && self.demand.ahead > 0)
     }
 
@@ -155,7 +155,7 @@ impl Remote {
     }
 
     /// Whether it has yet to be told this. If so, it counts as told.
-    pub(crate) fn tell(&mut self, report: &Report, demand: &Demand) -> bool {
+    pub(crate) fn mark_reported(&mut self, report: &Report, demand: &Demand) -> bool {
         let told = self.told.as_ref();
         let is_new = told.is_none_or(|told| (&told.0, &told.1) != (report, demand));
         if is_new {
@@ -288,7 +288,7 @@ mod tests {
     /// Sends all that is wanted, and returns how many that were.
     fn send(remotes: &mut Remotes, next: &mut u64) -> u64 {
         let (first, remote) = (*next, &mut remotes.all_mut()[0]);
-        while remote.wants(true) {
+        while remote.wants_message(true) {
             remote.handle_sent((*next, QoS::AtLeastOnce, 0), None, 10, 0);
             *next += 1;
         }

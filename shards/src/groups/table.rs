@@ -341,7 +341,7 @@ impl Groups {
         self.segments.get(&session)?.taken_ms
     }
 
-    /// A ticket for the next call of [`Self::lend`].
+    /// A ticket for the next call of [`Self::keep_until_answered`].
     pub(crate) fn reserve_ticket(&mut self) -> u32 {
         self.free_loans.pop().unwrap_or_else(|| {
             self.loans.push(None);
@@ -350,7 +350,7 @@ impl Groups {
     }
 
     /// Keeps a message until its answers have come. One is due at first.
-    pub(crate) fn lend(&mut self, ticket: u32, lent: Lent) {
+    pub(crate) fn keep_until_answered(&mut self, ticket: u32, lent: Lent) {
         if let Some(of) = self.segments.get_mut(&lent.segment) {
             of.lent += 1;
         }

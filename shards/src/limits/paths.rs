@@ -161,12 +161,12 @@ impl Paths {
         let usage = self.usage.entry(publisher).or_default();
         *usage += bytes;
         let is_light = *usage <= LIGHT_BYTES_MAX;
-        self.pass(connection, needs, is_light)
+        self.take_room_or_queue(connection, needs, is_light)
     }
 
     /// Takes room at each destination in turn, and queues for the first that has none. Room that is taken stays taken, so a
     /// message for two congested paths is not sent back and forth between them.
-    fn pass(
+    fn take_room_or_queue(
         &mut self,
         connection: ConnectionKey,
         mut needs: Needs,
@@ -213,7 +213,7 @@ impl Paths {
                 continue;
             }
             path.take(bytes, true, false);
-            if self.pass(connection, others, false).is_ok() {
+            if self.take_room_or_queue(connection, others, false).is_ok() {
                 self.released.insert(connection);
                 self.has_turn = Some(connection);
                 return Some(connection);

@@ -111,7 +111,7 @@ impl Deref for Filters<'_> {
 }
 
 impl Filters<'_> {
-    pub(crate) fn keep(self, memory: &Memory) -> Bytes {
+    pub(crate) fn into_bytes(self, memory: &Memory) -> Bytes {
         match self {
             Self::Borrowed(filters, whole) => memory.keep(filters, whole),
             Self::Owned(filters) => filters,
@@ -133,7 +133,7 @@ pub(crate) fn part<'a, T>(
 }
 
 /// Decodes the filter at each offset in `wanted_filters`.
-pub(crate) fn wanting<'a>(
+pub(crate) fn decode_wanted<'a>(
     wanted_filters: &'a [Wanted],
     filters: &'a [u8],
     version: Version,

@@ -256,7 +256,7 @@ impl Sessions {
             .filter(|slot| slot.used && slot.generation == generation)
     }
 
-    /// Whether the slot still holds the session that it held when [`Self::begun`] returned `begun`.
+    /// Whether the slot still holds the session that it held when [`Self::begun_count`] returned `begun`.
     #[inline]
     pub(crate) fn is_same_session(&self, slot: SessionSlot, begun: u64) -> bool {
         let slot = &self.slots[slot.index()];
@@ -299,7 +299,7 @@ impl Sessions {
     }
 
     /// How many sessions have begun on this shard. Each call of `add_retired` counts as one.
-    pub(crate) const fn begun(&self) -> u64 {
+    pub(crate) const fn begun_count(&self) -> u64 {
         self.begun
     }
 

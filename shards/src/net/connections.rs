@@ -290,7 +290,9 @@ impl Connections {
     /// Bytes of a partial TLS record or header in the connection's layers.
     fn partial_below(&self, slot: ConnectionSlot) -> usize {
         let layers = &self.slots[slot.index()].layers;
-        layers.as_ref().map_or(0, |each| each.counted().partial)
+        layers
+            .as_ref()
+            .map_or(0, |each| each.counted_bytes().partial)
     }
 
     /// Updates `partial_reads`: the connection's partial input takes `now` bytes instead of `before`.

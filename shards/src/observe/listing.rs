@@ -34,7 +34,7 @@ impl Cost {
     }
 
     /// The cost in a turn's units of work.
-    pub(crate) const fn work(&self) -> i64 {
+    pub(crate) const fn cost(&self) -> i64 {
         self.0 as i64 / 2
     }
 }

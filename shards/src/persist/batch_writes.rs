@@ -29,9 +29,9 @@ impl BatchWrites {
     /// Adds a routed message. `has_intent`: this shard also takes itself off the message's intent record.
     pub(crate) fn add(&mut self, routed: &Routed, has_intent: bool) {
         // a fan-out that continues in later turns does not report its writes, so assume some
-        let stored = routed.stored || has_intent || routed.continues();
+        let stored = routed.stored || has_intent || routed.is_fanning_out();
         self.stored |= stored;
-        self.needs_commit |= stored && routed.needs_commit() || routed.continues();
+        self.needs_commit |= stored && routed.needs_commit() || routed.is_fanning_out();
         self.receipt = routed.receipt.or(self.receipt);
         self.is_deferred |= routed.safe_after == SafeAfter::Backlog;
     }

@@ -22,7 +22,7 @@ struct Block {
 }
 
 impl Block {
-    const fn has(&self, at: usize) -> bool {
+    const fn is_used(&self, at: usize) -> bool {
         self.used >> at & 1 == 1
     }
 }
@@ -51,14 +51,14 @@ impl InFlight {
     pub(crate) fn insert(&mut self, session: SessionSlot, seq: u64, position: u32) {
         let block = self.blocks.entry((session, seq / BLOCK as u64));
         let (block, at) = (block.or_default(), seq as usize % BLOCK);
-        self.len += usize::from(!block.has(at));
+        self.len += usize::from(!block.is_used(at));
         block.used |= 1 << at;
         block.positions[at] = position;
     }
 
     pub(super) fn contains(&self, session: SessionSlot, seq: u64) -> bool {
         let block = self.blocks.get(&(session, seq / BLOCK as u64));
-        block.is_some_and(|block| block.has(seq as usize % BLOCK))
+        block.is_some_and(|block| block.is_used(seq as usize % BLOCK))
     }
 
     /// Returns the message's position in the batch.
@@ -68,7 +68,7 @@ impl InFlight {
             return None;
         };
         let (found, at) = (block.get_mut(), seq as usize % BLOCK);
-        let position = found.has(at).then_some(found.positions[at])?;
+        let position = found.is_used(at).then_some(found.positions[at])?;
         found.used &= !(1 << at);
         if found.used == 0 {
             block.remove();
@@ -81,7 +81,7 @@ impl InFlight {
     pub(super) fn sessions_below(&self, end: usize) -> impl Iterator<Item = SessionSlot> {
         self.blocks.iter().flat_map(move |((session, _), block)| {
             let below = (0..BLOCK)
-                .filter(move |at| block.has(*at) && (block.positions[*at] as usize) < end);
+                .filter(move |at| block.is_used(*at) && (block.positions[*at] as usize) < end);
             below.map(|_| *session)
         })
     }

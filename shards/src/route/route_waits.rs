@@ -47,7 +47,7 @@ impl RouteWaits {
     }
 
     /// Returns the mark that stands for the shard's unconfirmed interest, which `items` lists.
-    pub(crate) fn mark(&mut self, items: Items) -> RouteMark {
+    pub(crate) fn mark_unconfirmed(&mut self, items: Items) -> RouteMark {
         if items.is_empty() {
             return RouteMark::NONE;
         }
@@ -72,7 +72,7 @@ impl RouteWaits {
     }
 
     /// Makes a connection wait for an announcement that is not confirmed.
-    pub(crate) fn hold(&mut self, mark: RouteMark, connection: ConnectionKey) {
+    pub(crate) fn hold_connection(&mut self, mark: RouteMark, connection: ConnectionKey) {
         let index = self.index(mark).expect("the caller has checked the mark");
         self.unconfirmed[index].held.push(connection);
     }
@@ -156,10 +156,10 @@ mod tests {
         let [early, late] = [0, 1].map(|slot| ConnectionSlot::new(slot).key(0));
         // often enough for the numbers to wrap
         for item in (1..200_000).step_by(2) {
-            let first = waits.mark(smallvec![(2, item)]);
-            let second = waits.mark(smallvec![(2, item + 1)]);
-            waits.hold(first, early);
-            waits.hold(second, late);
+            let first = waits.mark_unconfirmed(smallvec![(2, item)]);
+            let second = waits.mark_unconfirmed(smallvec![(2, item + 1)]);
+            waits.hold_connection(first, early);
+            waits.hold_connection(second, late);
             assert_eq!(waits.poll_confirmed(|_, each| each <= item), [early]);
             assert!(waits.is_confirmed(first) && !waits.is_confirmed(second));
             assert_eq!(waits.poll_confirmed(|_, _| true), [late]);
@@ -171,7 +171,7 @@ mod tests {
         let mut waits = RouteWaits::default();
         let last = 2 * ANNOUNCEMENTS_MAX as u64;
         let marks: Vec<_> = (1..=last)
-            .map(|item| waits.mark(smallvec![(2, item)]))
+            .map(|item| waits.mark_unconfirmed(smallvec![(2, item)]))
             .collect();
         waits.assert_invariants();
         waits.poll_confirmed(|_, item| item < last);

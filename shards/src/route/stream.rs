@@ -407,7 +407,7 @@ impl Stream {
 
     /// The lowest Raft index at which a message that is not [released](Self::released) was matched. Index 0 does not count;
     /// neither do outbox entries. `u64::MAX` if no message counts.
-    pub(crate) fn floor(&self) -> u64 {
+    pub(crate) fn lowest_matched_index(&self) -> u64 {
         let held = self.held.iter().map(|(.., floor)| *floor);
         held.fold(self.batch_floor, u64::min)
     }

@@ -32,7 +32,11 @@ impl Replays {
     }
 
     /// Notes a bridge's message. Only a topic's first after [`Self::expect`] can be a replay, so a reading may well repeat.
-    pub(crate) fn note(&mut self, bridge: &str, message: &MessageRef<'_>) -> bool {
+    pub(crate) fn record_and_check_replay(
+        &mut self,
+        bridge: &str,
+        message: &MessageRef<'_>,
+    ) -> bool {
         let topic = self.hasher.hash_one(message.topic.as_str());
         let payload = self.hasher.hash_one(message.payload.bytes);
         let topics = match self.bridges.get_mut(bridge) {

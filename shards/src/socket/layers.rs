@@ -115,7 +115,7 @@ impl Layered {
     }
 
     /// Copies `mqtt` to `into`, and buffers what does not fit. Nothing may be buffered already.
-    pub(crate) fn give(&mut self, mqtt: &[u8], into: &mut [u8]) -> usize {
+    pub(crate) fn copy_or_buffer(&mut self, mqtt: &[u8], into: &mut [u8]) -> usize {
         debug_assert!(self.ready.is_empty());
         let count = mqtt.len().min(into.len());
         into[..count].copy_from_slice(&mqtt[..count]);
@@ -214,7 +214,7 @@ impl Layered {
     }
 
     /// The result of the last count.
-    pub(crate) const fn counted(&self) -> LayerBytes {
+    pub(crate) const fn counted_bytes(&self) -> LayerBytes {
         self.counted
     }
 

@@ -69,7 +69,7 @@ impl Member {
     /// Keeps the tenant's count of reservations in step. Called before the use rises and after it falls, so that a reservation
     /// never counts as confirmed.
     #[inline]
-    fn mark(&self, quota: Quota, before: u64, after: u64) {
+    fn update_reservations(&self, quota: Quota, before: u64, after: u64) {
         if self.role.reserves(quota) {
             self.tenant.change_reserved(quota, before, after);
         }
@@ -77,14 +77,14 @@ impl Member {
 
     /// Counts `amount` instead of the former one, whatever the quota says.
     #[inline]
-    pub(crate) fn set(&mut self, quota: Quota, amount: u64) {
+    pub(crate) fn force_amount(&mut self, quota: Quota, amount: u64) {
         let before = std::mem::replace(&mut self.counted[quota as usize], amount);
         if quota == Quota::Connections {
             self.tenant.give_back(quota, before.saturating_sub(amount));
         }
-        self.mark(quota, 0, amount.saturating_sub(before));
+        self.update_reservations(quota, 0, amount.saturating_sub(before));
         self.tenant.change(quota, before, amount);
-        self.mark(quota, before.saturating_sub(amount), 0);
+        self.update_reservations(quota, before.saturating_sub(amount), 0);
         if quota == Quota::QueuedBytes && amount < before {
             self.tenant.report_freed();
         }
@@ -92,9 +92,9 @@ impl Member {
 
     /// Counts one more, if this node's share has room.
     pub(crate) fn take(&mut self, quota: Quota) -> bool {
-        self.mark(quota, 0, 1);
+        self.update_reservations(quota, 0, 1);
         let fits = self.tenant.take(quota);
-        self.mark(quota, u64::from(!fits), 0);
+        self.update_reservations(quota, u64::from(!fits), 0);
         self.counted[quota as usize] += u64::from(fits);
         fits
     }
@@ -103,7 +103,7 @@ impl Member {
     pub(crate) fn absorb(&mut self, mut other: Self) {
         for quota in [Quota::Connections, Quota::Sessions] {
             if self.counted(quota) > 0 {
-                other.set(quota, 0);
+                other.force_amount(quota, 0);
             }
         }
         other.set_role(self.role);
@@ -118,7 +118,7 @@ impl Drop for Member {
         for (quota, counted) in Quota::ALL.into_iter().zip(self.counted) {
             self.tenant.give_back(quota, counted);
             self.tenant.change(quota, counted, 0);
-            self.mark(quota, counted, 0);
+            self.update_reservations(quota, counted, 0);
         }
         self.tenant.report_freed();
     }

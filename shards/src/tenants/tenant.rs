@@ -158,7 +158,7 @@ impl Tenant {
     }
 
     /// Counts a PUBLISH of `bytes` against the rates. `Err` is the rate that it has to wait for, and how long (ns).
-    pub(crate) fn pace(
+    pub(crate) fn charge_publish(
         &self,
         bytes: u64,
         now_ns: u64,

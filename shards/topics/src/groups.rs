@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use compact_str::CompactString;
 
-use crate::hash::{TextHash, reduce, scatter, stable};
+use crate::hash::{TextHash, reduce, scatter, stable_hash};
 use crate::index::Index;
 use crate::interest::{ShardId, Want};
 use crate::matches::{Choice, Destinations, Publisher};
@@ -236,7 +236,8 @@ impl Groups {
     pub(crate) fn choose(&mut self, at: u32, publisher: Publisher, topic: &str) -> Option<Choice> {
         let group = &self.groups[at];
         let online = group.is_online();
-        let is_local = group.strategy == Strategy::LocalFirst && group.here(online) > 0;
+        let is_local =
+            group.strategy == Strategy::LocalFirst && group.local_member_count(online) > 0;
         if !group.remotes.is_empty() && !is_local {
             let shard = self.shard(at, online, publisher, topic, StreamSet::ALL, false)?;
             if shard != self.own {
@@ -300,7 +301,7 @@ impl Groups {
         let group = &mut self.groups[at];
         let key = match group.strategy {
             Strategy::HashClient => Some(publisher.client_id_hash),
-            Strategy::HashTopic => Some(stable(topic)),
+            Strategy::HashTopic => Some(stable_hash(topic)),
             _ => None,
         };
         let among = key.map_or(among, |key| {
@@ -497,7 +498,7 @@ impl Group {
     }
 
     /// The number of connected local members, or with `online` false of the disconnected ones.
-    fn here(&self, online: bool) -> u32 {
+    fn local_member_count(&self, online: bool) -> u32 {
         if online {
             self.online
         } else {
@@ -517,7 +518,7 @@ impl Group {
         let (before, behind) = self.remotes.split_at(own_position);
         let weight = move |remote: &Remote| (remote.shard, remote.members(online));
         let before = before.iter().map(weight);
-        let all = before.chain([(own, self.here(online))]);
+        let all = before.chain([(own, self.local_member_count(online))]);
         all.chain(behind.iter().map(weight))
             .filter(move |(shard, _)| among.contains(*shard))
     }
@@ -533,7 +534,7 @@ impl Group {
             }
             Strategy::Random => reduce(scatter(publisher.rng), total),
             Strategy::HashClient => reduce(scatter(publisher.client_id_hash), total),
-            Strategy::HashTopic => reduce(scatter(stable(topic)), total),
+            Strategy::HashTopic => reduce(scatter(stable_hash(topic)), total),
         })
     }
 
@@ -555,7 +556,7 @@ impl Group {
         topic: &str,
         except: &[ClientKey],
     ) -> Option<Choice> {
-        let members = self.here(online);
+        let members = self.local_member_count(online);
         let base = if online { 0 } else { self.online };
         if members == 0 {
             return None;
@@ -571,7 +572,7 @@ impl Group {
             // The input is inverted so that this choice is independent of the choice of the shard.
             Strategy::Random => reduce(scatter(!publisher.rng), members),
             Strategy::HashClient => reduce(scatter(!publisher.client_id_hash), members),
-            Strategy::HashTopic => reduce(scatter(!stable(topic)), members),
+            Strategy::HashTopic => reduce(scatter(!stable_hash(topic)), members),
         };
         let chosen = match except.is_empty() {
             true => base + first,

@@ -54,7 +54,7 @@ pub const fn scatter(mut value: u64) -> u64 {
 
 /// A hash that is the same on every node and in every release, so that all nodes choose the same group member, and the same
 /// bucket for a retained topic.
-pub(crate) fn stable(text: &str) -> u64 {
+pub(crate) fn stable_hash(text: &str) -> u64 {
     xxh3_64(text.as_bytes())
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corqtt_codec::QoS;
 
-use crate::hash::stable;
+use crate::hash::stable_hash;
 use crate::interest::ShardId;
 use crate::stream_set::StreamSet;
 use crate::subscription::{ClientKey, Subscription};
@@ -31,7 +31,7 @@ impl Publisher {
     /// Hashes a client id. The hash is the same on every node, because a client may connect to any node.
     #[must_use]
     pub fn hash(client_id: &str) -> u64 {
-        stable(client_id)
+        stable_hash(client_id)
     }
 }
 

@@ -525,7 +525,7 @@ impl Partition {
                     return;
                 };
                 let at = self.filters.entry(entry).remotes;
-                let mut set = self.remotes.set(at);
+                let mut set = self.remotes.shards_at(at);
                 set.shards.remove(from);
                 set.persistent.remove(from);
                 if any {
@@ -568,7 +568,7 @@ impl Partition {
         for found in 0..self.look_up.found.len() {
             let entry = self.filters.entry(self.look_up.found[found]);
             if entry.remotes != remotes::EMPTY {
-                let set = self.remotes.set(entry.remotes);
+                let set = self.remotes.shards_at(entry.remotes);
                 out.add_streams(set.shards, set.persistent);
             }
             has_plain |= entry.has_subscribers();
@@ -601,7 +601,7 @@ impl Partition {
         out.looked_at = self.find(topic);
         if !among.is_empty() {
             for entry in &self.look_up.found {
-                let set = self.remotes.set(self.filters.entry(*entry).remotes);
+                let set = self.remotes.shards_at(self.filters.entry(*entry).remotes);
                 out.add_streams(set.shards & among, set.persistent & among);
             }
         }

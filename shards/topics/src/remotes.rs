@@ -51,7 +51,7 @@ impl ShardSets {
     }
 
     #[inline]
-    pub(crate) fn set(&self, at: u32) -> ShardSet {
+    pub(crate) fn shards_at(&self, at: u32) -> ShardSet {
         self.sets[at].set
     }
 
@@ -108,7 +108,7 @@ mod tests {
         let first = sets.replace(EMPTY, set);
         let second = sets.replace(EMPTY, set);
         assert_eq!(first, second);
-        assert_eq!(sets.set(first), set);
+        assert_eq!(sets.shards_at(first), set);
         assert_eq!(sets.replace(first, ShardSet::default()), EMPTY);
         assert_eq!(sets.sets.len(), 2);
         assert_eq!(sets.replace(second, ShardSet::default()), EMPTY);

@@ -250,7 +250,7 @@ impl Retained {
             Vacant(_) if self.removed.is_forgotten(stamp) => {
                 if !is_deletion {
                     // make a new tombstone, so that the node that still has the message deletes it
-                    self.removed.note(&message.topic, stamp.next());
+                    self.removed.add_tombstone(&message.topic, stamp.next());
                 }
                 return false;
             }
@@ -262,10 +262,10 @@ impl Retained {
             }
         };
         if let Some(old) = old {
-            self.discount(&old.message, old.stamp);
+            self.subtract_from_totals(&old.message, old.stamp);
         }
         if is_deletion {
-            self.removed.note(&message.topic, stamp);
+            self.removed.add_tombstone(&message.topic, stamp);
         } else {
             self.count(&message, stamp);
         }
@@ -318,7 +318,7 @@ impl Retained {
         }
     }
 
-    fn discount(&mut self, message: &Message, stamp: Stamp) {
+    fn subtract_from_totals(&mut self, message: &Message, stamp: Stamp) {
         let size = message.size();
         self.bytes -= size;
         self.large_bytes -= large_bytes(message);
@@ -420,7 +420,7 @@ impl Retained {
                     }
                     continue 'seek;
                 }
-                match look(filter, topic) {
+                match compare_with_filter(filter, topic) {
                     Look::Match => {
                         if !entry.expired(now_wall_ms) {
                             found.push(entry.stamped());
@@ -514,8 +514,8 @@ impl Retained {
             .map(|(_, entry)| (entry.message, entry.stamp))
             .collect();
         for (message, stamp) in &expired {
-            self.discount(message, *stamp);
-            self.removed.note(&message.topic, *stamp);
+            self.subtract_from_totals(message, *stamp);
+            self.removed.add_tombstone(&message.topic, *stamp);
         }
         self.sweep.from = end.unwrap_or_default();
         expired
@@ -632,7 +632,7 @@ fn literal_prefix(filter: &str) -> &str {
 }
 
 /// Compares a topic with a filter that has a wildcard.
-fn look(filter: &str, topic: &str) -> Look {
+fn compare_with_filter(filter: &str, topic: &str) -> Look {
     // [MQTT-4.7.2-1] [MQTT5-4.7.2-1] Wildcards in the first level do not see topics that start with $.
     if filter.starts_with(['+', '#']) && topic.starts_with('$') {
         return Look::Seek(CompactString::const_new("%"));
@@ -660,7 +660,7 @@ fn look(filter: &str, topic: &str) -> Look {
     match start {
         None => Look::Match,
         // The topic has more levels than the filter, and so has every other topic below the same parent.
-        Some(begin) => beyond(&topic[..begin]),
+        Some(begin) => seek_past(&topic[..begin]),
     }
 }
 
@@ -683,12 +683,12 @@ fn seek(parent: &str, rest: &str, level: &str, literal: bool) -> Look {
     if literal {
         Look::Finished
     } else {
-        beyond(parent)
+        seek_past(parent)
     }
 }
 
 /// Seeks past all topics that start with `parent`, which ends with a slash.
-fn beyond(parent: &str) -> Look {
+fn seek_past(parent: &str) -> Look {
     let level = parent.strip_suffix('/').unwrap_or(parent);
     let mut past = CompactString::new(level);
     past.push(AFTER_SLASH);

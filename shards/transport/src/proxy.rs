@@ -103,9 +103,9 @@ pub enum ProxyError {
 /// # Errors
 /// When the bytes do not begin a valid header of a supported kind and size.
 pub fn parse(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
-    if begins(bytes, V1_SIGNATURE) {
+    if agrees_with_signature(bytes, V1_SIGNATURE) {
         parse_v1(bytes)
-    } else if begins(bytes, V2_SIGNATURE) {
+    } else if agrees_with_signature(bytes, V2_SIGNATURE) {
         parse_v2(bytes)
     } else {
         Err(ProxyError::Signature)
@@ -113,7 +113,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
 }
 
 /// Whether `bytes` and `signature` agree up to the length of the shorter one.
-fn begins(bytes: &[u8], signature: &[u8]) -> bool {
+fn agrees_with_signature(bytes: &[u8], signature: &[u8]) -> bool {
     bytes
         .iter()
         .zip(signature)

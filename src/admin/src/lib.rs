@@ -166,7 +166,7 @@ impl Http {
         let (started, over) = oneshot::channel::<()>();
         let answer = move || {
             runtime.block_on(async {
-                match listeners.into_iter().map(polled).collect() {
+                match listeners.into_iter().map(into_async_listener).collect() {
                     Ok(listeners) => {
                         // each connection has a copy of the router, and so of `in_use`
                         let (connections, in_use) = watch::channel(());
@@ -203,7 +203,7 @@ impl Http {
     }
 }
 
-fn polled(listener: TcpListener) -> io::Result<tokio::net::TcpListener> {
+fn into_async_listener(listener: TcpListener) -> io::Result<tokio::net::TcpListener> {
     listener.set_nonblocking(true)?;
     tokio::net::TcpListener::from_std(listener)
 }
@@ -448,7 +448,9 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     }) = parts.http
     {
         tokio::spawn(login_task.run(sources.cluster.clone()));
-        let listeners = listeners.into_iter().map(|(listener, _)| polled(listener));
+        let listeners = listeners
+            .into_iter()
+            .map(|(listener, _)| into_async_listener(listener));
         let listeners = listeners.collect::<io::Result<_>>()?;
         let evicted = sources.evicted.clone();
         let app = http::router(sources.clone(), access);

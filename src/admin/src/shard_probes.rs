@@ -26,7 +26,7 @@ impl ShardProbes {
     }
 
     /// For a probe without an answer.
-    pub(crate) fn tell(&self, shard: usize, probe: Probe) {
+    pub(crate) fn send_without_answer(&self, shard: usize, probe: Probe) {
         if let Some(mailbox) = self.0.get(shard) {
             mailbox.push(probe);
         }
@@ -39,7 +39,7 @@ impl ShardProbes {
         probe: impl FnOnce(ReplyTo<T>) -> Probe,
     ) -> oneshot::Receiver<T> {
         let (reply_to, answer) = oneshot::channel();
-        self.tell(shard, probe(reply_to));
+        self.send_without_answer(shard, probe(reply_to));
         answer
     }
 

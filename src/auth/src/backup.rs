@@ -165,7 +165,7 @@ impl Restoration {
                 notes.extend(passwd::make_readable(&self.path, true));
             }
         }
-        self.last_users.note(self.restored.text());
+        self.last_users.remember(self.restored.text());
         if let Some(note) = self.keys_note {
             notes.push(format!(
                 "the keys beside users in {path}, such as acl and password-hash, {note}"

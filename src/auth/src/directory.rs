@@ -112,7 +112,7 @@ impl Directory {
         let asked = Instant::now();
         let account = self.watch(service.check(attempt)).await??;
         if let Some(login) = login {
-            self.keep(login, account.clone(), asked);
+            self.put_in_cache(login, account.clone(), asked);
         }
         Ok(account)
     }
@@ -180,7 +180,7 @@ impl Directory {
             let value = fetched?;
             // the answer may be older than a change through the API
             if changes == self.changes() {
-                self.keep(key, value.clone(), asked);
+                self.put_in_cache(key, value.clone(), asked);
             }
             Ok((value, asked))
         };
@@ -219,7 +219,7 @@ impl Directory {
         found
     }
 
-    fn keep(&self, key: Fingerprint, value: impl Cached, asked: Instant) {
+    fn put_in_cache(&self, key: Fingerprint, value: impl Cached, asked: Instant) {
         let mut cache = self.cache.borrow_mut();
         cache.put(key, value, asked);
         self.metrics.cache_entries[self.index].store(cache.len(), Relaxed);

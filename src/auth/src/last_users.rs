@@ -64,12 +64,12 @@ impl LastUsers {
 
     /// Notes the users file of a cluster's node, or one that was restored.
     #[cfg(feature = "full")]
-    pub(super) fn note(&self, text: &str) {
+    pub(super) fn remember(&self, text: &str) {
         if read_text(&self.0).is_ok_and(|last| last == text) {
             return;
         }
         if parse(&self.0, text.to_owned()).is_some_and(|parsed| parsed.is_tracked()) {
-            self.keep(text, None);
+            self.write_if_changed(text, None);
             // root may have run `corqtt restore`
             super::passwd::make_readable(&self.0, true);
         } else {
@@ -90,7 +90,7 @@ impl LastUsers {
         // the broker has changed nothing in a read-only file, so its earlier versions lack nothing
         let overrides = missed(&document, last.as_ref().filter(|_| !is_read_only(path)));
         if document.is_unedited() && overrides.is_empty() {
-            self.keep(text, last.as_ref());
+            self.write_if_changed(text, last.as_ref());
             return (overrides, false);
         }
         let edited = match document.with_users(&overrides) {
@@ -101,12 +101,12 @@ impl LastUsers {
         let is_written =
             edited != text && file::replace_if_unchanged(path, text, &edited).unwrap_or(false);
         if overrides.is_empty() {
-            self.keep(&edited, last.as_ref());
+            self.write_if_changed(&edited, last.as_ref());
         }
         (overrides, is_written)
     }
 
-    fn keep(&self, text: &str, last: Option<&Document>) {
+    fn write_if_changed(&self, text: &str, last: Option<&Document>) {
         if last.is_some_and(|last| last.text() == text) {
             return;
         }

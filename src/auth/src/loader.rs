@@ -118,7 +118,7 @@ impl Loader {
         if let Err(why) = loader.take_text(&mut in_force, source, text) {
             log::warn!("{why}");
         }
-        loader.note(&mut in_force, source);
+        loader.put_in_force(&mut in_force, source);
         drop(in_force);
         loader
     }
@@ -230,7 +230,7 @@ impl Loader {
         let outstanding = shared.outstanding(&mut merged);
         if is_put_back || merged.overrides != in_force.overrides {
             let source = self.parse_source(text, &merged.overrides)?;
-            self.note(in_force, &source);
+            self.put_in_force(in_force, &source);
             self.send(Some(source), None);
             in_force.overrides.clone_from(&merged.overrides);
         }
@@ -245,10 +245,10 @@ impl Loader {
         let written = self.write_back(in_force);
         if let (Some(text), Some(shared)) = (&in_force.text, &mut in_force.shared) {
             let is_up_to_date = in_force.overrides.is_empty();
-            shared.settle(self.path(), text, &merged, is_up_to_date)?;
+            shared.set_baseline(self.path(), text, &merged, is_up_to_date)?;
             if is_up_to_date {
                 self.note_old(None);
-                self.last_users.iter().for_each(|last| last.note(text));
+                self.last_users.iter().for_each(|last| last.remember(text));
             }
         }
         written.map(|()| outstanding)
@@ -338,7 +338,7 @@ impl Loader {
         self.take_text(in_force, &mut source, text)?;
         in_force.judges_rules = source.judges_rules();
         in_force.paths.clone_from(&source.paths);
-        let mut before = self.note(in_force, &source);
+        let mut before = self.put_in_force(in_force, &source);
         if let Some(user) = in_force.changed_by_api.take() {
             before.remove(&user);
             before.extend(in_force.names.get(&user).cloned());
@@ -399,7 +399,7 @@ impl Loader {
     }
 
     /// Notes that `source` comes into force. Returns the names of the users until now.
-    fn note(&self, in_force: &mut InForce, source: &SourceFile) -> BTreeSet<String> {
+    fn put_in_force(&self, in_force: &mut InForce, source: &SourceFile) -> BTreeSet<String> {
         self.compared.send_replace(source.compared.clone());
         let files = source.source.files();
         let is_empty = files.is_some_and(|files| files.names().next().is_none());

@@ -187,7 +187,7 @@ impl SharedUsers {
     }
 
     /// Makes `text` the baseline. `merged` must have left nothing outstanding.
-    pub(super) fn settle(
+    pub(super) fn set_baseline(
         &mut self,
         path: &Path,
         text: &str,

@@ -72,7 +72,7 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    pub(super) async fn pass(self) -> Pass {
+    pub(super) async fn try_addresses(self) -> Pass {
         if self.keeps_order {
             self.placement.await_earlier_messages().await;
         }
@@ -335,7 +335,7 @@ fn tls_config(settings: &MqttBridgeSettings) -> anyhow::Result<Arc<rustls::Clien
 }
 
 fn tls_failure(error: &io::Error) -> anyhow::Error {
-    if let Some(why) = tls::distrust(error) {
+    if let Some(why) = tls::explain_untrusted_certificate(error) {
         return anyhow!(why);
     }
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {

@@ -237,7 +237,7 @@ impl<'a> Driver<'a> {
         self.dials_at = Instant::now() + pause;
         self.dialing = Box::pin(async move {
             sleep(pause).await;
-            Dialing::Ended(Box::new(dialer.pass().await))
+            Dialing::Ended(Box::new(dialer.try_addresses().await))
         });
     }
 }

@@ -130,12 +130,12 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn note(&mut self, bytes: usize) {
+    pub(super) fn record_message_size(&mut self, bytes: usize) {
         self.message_bytes = bytes.max(self.message_bytes - self.message_bytes / 4);
     }
 
     /// Opens the window to `messages`, or to as many as fit into `bytes`.
-    pub(super) fn set(&mut self, messages: usize, bytes: usize) {
+    pub(super) fn resize(&mut self, messages: usize, bytes: usize) {
         // a power of two changes seldom
         let fitting = (bytes / self.message_bytes.next_power_of_two()).max(2);
         let messages = u16::try_from(messages.min(fitting)).unwrap_or(u16::MAX);

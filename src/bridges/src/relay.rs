@@ -417,7 +417,7 @@ impl<'a> Relay<'a> {
                 }
             }
         }
-        self.local.window.set(window, bytes_max);
+        self.local.window.resize(window, bytes_max);
     }
 
     fn publish_remote_state(&mut self, state: &'static str, now_ms: u64) {

@@ -187,7 +187,7 @@ impl Inbound {
         publish: &Publish<'_>,
         local: &mut Vec<u8>,
     ) -> bool {
-        if self.repeats.note(id, publish) && !self.unreleased.contains(&id) {
+        if self.repeats.record_and_check_repeat(id, publish) && !self.unreleased.contains(&id) {
             return false;
         }
         // [MQTT-3.3.1-1] without DUP the message is new, so the id is left over from another session

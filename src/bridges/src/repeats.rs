@@ -24,7 +24,7 @@ pub(super) struct Repeats {
 
 impl Repeats {
     /// Notes a PUBLISH, and returns whether it repeats a recent one.
-    pub(super) fn note(&mut self, id: PacketId, publish: &Publish<'_>) -> bool {
+    pub(super) fn record_and_check_repeat(&mut self, id: PacketId, publish: &Publish<'_>) -> bool {
         self.messages += 1;
         if publish.qos != QoS::ExactlyOnce || self.reuses_ids {
             return false;

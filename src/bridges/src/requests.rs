@@ -58,7 +58,7 @@ impl Requests {
         self.open.values().min_by_key(|(number, _)| *number)
     }
 
-    pub(super) fn has(&self, subject: &str) -> bool {
+    pub(super) fn has_open_request(&self, subject: &str) -> bool {
         self.open
             .values()
             .any(|(_, request)| request.subject() == Some(subject))

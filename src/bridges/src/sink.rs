@@ -115,7 +115,7 @@ impl<'a> SinkDriver<'a> {
             let has_room = self.is_connected && self.waiting_bytes < WAITING_BYTES_MAX;
             self.local
                 .window
-                .set(if has_room { usize::MAX } else { 0 }, usize::MAX);
+                .resize(if has_room { usize::MAX } else { 0 }, usize::MAX);
             let is_idle = self.idle.is_some();
             tokio::select! {
                 biased;

@@ -58,7 +58,7 @@ impl Attempts {
             .map_or(0, |_| self.count)
     }
 
-    fn note(&mut self) {
+    fn increment(&mut self) {
         (self.count, self.last) = (self.recent().saturating_add(1), Some(Instant::now()));
     }
 
@@ -108,7 +108,7 @@ impl Task {
                         delay += attempts.extra_delay();
                     }
                     if vacant_since.get_or_insert_with(Instant::now).elapsed() >= delay {
-                        attempts.note();
+                        attempts.increment();
                         pause = self.serve(order, placement, broker_id).await;
                         vacant_since = None;
                     }

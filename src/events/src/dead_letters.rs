@@ -210,7 +210,7 @@ impl DeadLetters {
         loop {
             let (this, own) = (self.clone(), values.clone());
             let error = blocking(move || this.write(&own)).await.err();
-            if self.note(error) {
+            if self.record_outcome(error) {
                 return;
             } else if !self.awaits_disk {
                 return self.count_dropped(values.len() as u64);
@@ -353,7 +353,7 @@ impl DeadLetters {
     }
 
     /// Returns whether there was no error.
-    fn note(&self, error: Option<anyhow::Error>) -> bool {
+    fn record_outcome(&self, error: Option<anyhow::Error>) -> bool {
         let mut trouble = lock(&self.trouble);
         trouble.error = error.map(|error| format!("{error:#}"));
         if let Some(error) = trouble.error.clone().filter(|_| trouble.errors.is_due()) {

@@ -67,7 +67,7 @@ impl Lists {
         };
         let is_closed = |file: &DatabaseFile| file.database().is_err();
         if lists.path.exists()
-            && let Err(error) = lists.with(|_, _| Ok(()))
+            && let Err(error) = lists.with_database(|_, _| Ok(()))
             && !lists
                 .file
                 .lock()
@@ -90,7 +90,7 @@ impl Lists {
         lock(&self.sizes).clone()
     }
 
-    pub(crate) fn has(&self, list: &str) -> bool {
+    pub(crate) fn contains(&self, list: &str) -> bool {
         lock(&self.sizes).contains_key(list)
     }
 
@@ -110,7 +110,7 @@ impl Lists {
 
     /// Appends each value to its list, in one commit.
     pub(crate) fn append(&self, values: &[(impl AsRef<str>, Vec<u8>)]) -> anyhow::Result<()> {
-        self.with(|database, last_id| {
+        self.with_database(|database, last_id| {
             let transaction = database.begin_write()?;
             let mut table = transaction.open_table(VALUES)?;
             *last_id = (wall_ns() / 1000).max(*last_id);
@@ -148,10 +148,10 @@ impl Lists {
         owners: Owners<'_>,
         most: Size,
     ) -> anyhow::Result<Vec<(u64, Vec<u8>)>> {
-        if !self.has(list) || ids.is_empty() {
+        if !self.contains(list) || ids.is_empty() {
             return Ok(Vec::new());
         }
-        self.with(|database, _| {
+        self.with_database(|database, _| {
             let table = database.begin_read()?.open_table(VALUES)?;
             let (mut found, mut size) = (Vec::new(), Size::default());
             for row in table.range((list, *ids.start())..=(list, *ids.end()))? {
@@ -177,10 +177,10 @@ impl Lists {
         owners: Owners<'_>,
         bytes: u64,
     ) -> anyhow::Result<u64> {
-        if !self.has(list) {
+        if !self.contains(list) {
             return Ok(0);
         }
-        self.with(|database, _| {
+        self.with_database(|database, _| {
             let transaction = database.begin_write()?;
             let mut table = transaction.open_table(VALUES)?;
             let (mut removed, mut shares, mut last) =
@@ -212,7 +212,7 @@ impl Lists {
         if self.len() == 0 {
             return Ok(Vec::new());
         }
-        self.with(|database, _| {
+        self.with_database(|database, _| {
             let (mut found, mut size) = (Vec::new(), Size::default());
             for row in database.begin_read()?.open_table(VALUES)?.iter()? {
                 let (key, value) = row?;
@@ -229,7 +229,7 @@ impl Lists {
 
     /// Removes those of these values that are still there, in one commit.
     pub(crate) fn remove_each(&self, keys: &[Key]) -> anyhow::Result<()> {
-        self.with(|database, _| {
+        self.with_database(|database, _| {
             let transaction = database.begin_write()?;
             let mut table = transaction.open_table(VALUES)?;
             let mut removed = BTreeMap::<&str, Shares>::new();
@@ -252,7 +252,7 @@ impl Lists {
         if self.len() == 0 {
             return Ok(());
         }
-        self.with(|database, last_id| {
+        self.with_database(|database, last_id| {
             let (transaction, mut is_changed) = (database.begin_write()?, false);
             transaction.open_table(VALUES)?.retain(|_, value| {
                 let is_kept = keeps(value);
@@ -297,7 +297,7 @@ impl Lists {
     }
 
     /// After an error the file is opened again, which also repairs it.
-    fn with<T>(
+    fn with_database<T>(
         &self,
         work: impl FnOnce(&Database, &mut u64) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {

@@ -96,7 +96,7 @@ impl Accounts {
     }
 
     /// Whether the user has this password, or had it once.
-    pub(super) fn knows(&self, user: &User) -> bool {
+    pub(super) fn has_had_password(&self, user: &User) -> bool {
         let account = self.get(&user.username);
         account.is_some_and(|known| known.user.hash == user.hash)
             || self.deleted.contains(&sha256(&user.hash))

@@ -161,7 +161,7 @@ impl AccountSync {
             self.log_changes(&self.state.accounts);
         }
         loop {
-            let is_settled = self.settle().await.is_ok();
+            let is_settled = self.update_files_and_cluster().await.is_ok();
             let record_changed = async {
                 match &mut records {
                     Some(records) => records.changed().await.ok(),
@@ -216,7 +216,7 @@ impl AccountSync {
         self.old_file.take_if(|file| file.rewritten_at.is_none());
         if !is_read_only
             && self.mark == Mark::Unedited
-            && file.iter().any(|user| accounts.knows(user))
+            && file.iter().any(|user| accounts.has_had_password(user))
         {
             imported.clone_from(file);
             if *file != accounts.users() {
@@ -279,7 +279,7 @@ impl AccountSync {
     }
 
     /// Brings files and cluster up to date. An error means that the cluster does not have all changes yet.
-    async fn settle(&mut self) -> anyhow::Result<()> {
+    async fn update_files_and_cluster(&mut self) -> anyhow::Result<()> {
         let version = self.follow_cluster()?;
         let mut next = self.current();
         let mut password = None;

@@ -161,7 +161,7 @@ fn raise_descriptors() -> u64 {
 }
 
 /// A closed channel of stored state, for a shard that has no store to restore from.
-pub fn nothing() -> Restored {
+pub fn nothing_to_restore() -> Restored {
     let (_, nothing) = mpsc::channel();
     nothing
 }

@@ -174,10 +174,10 @@ impl Builder<'_> {
     }
 
     fn warn(&mut self, text: String) {
-        self.note(log::Level::Warn, text);
+        self.add_notice(log::Level::Warn, text);
     }
 
-    fn note(&mut self, level: log::Level, text: String) {
+    fn add_notice(&mut self, level: log::Level, text: String) {
         self.notices.push(Notice { level, text });
     }
 

@@ -16,7 +16,7 @@ const LISTENERS: [(&str, &str); 3] = [("--tls", "tls"), ("--wss", "wss"), ("--un
 
 /// Builds the document. A key is null if it has neither a value nor a default that is known here.
 pub(super) fn document(settings: &Settings, values: &Values) -> Json {
-    let mut document = Json::Object(block(settings, values, ""));
+    let mut document = Json::Object(keys_below(settings, values, ""));
     let by_flag = LISTENERS.into_iter().filter_map(|(flag, kind)| {
         let named = values
             .named(flag)
@@ -34,7 +34,7 @@ pub(super) fn document(settings: &Settings, values: &Values) -> Json {
 }
 
 /// The keys that begin with `prefix`, which is empty or the path of a list with `[].` behind it.
-fn block(settings: &Settings, values: &Values, prefix: &str) -> Map<String, Json> {
+fn keys_below(settings: &Settings, values: &Values, prefix: &str) -> Map<String, Json> {
     let mut found = Map::new();
     let mut last_list = "";
     for row in ROWS.iter().filter(|row| !is_left_out(settings, row)) {
@@ -59,7 +59,8 @@ fn block(settings: &Settings, values: &Values, prefix: &str) -> Map<String, Json
         };
         if std::mem::replace(&mut last_list, list) != list {
             let items = values.items(&format!("{prefix}{list}")).iter();
-            let items = items.map(|(_, item)| block(settings, item, &format!("{prefix}{list}[].")));
+            let items =
+                items.map(|(_, item)| keys_below(settings, item, &format!("{prefix}{list}[].")));
             put(&mut found, list, items.collect());
         }
     }

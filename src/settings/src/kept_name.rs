@@ -30,7 +30,7 @@ pub(super) fn of_member() -> Option<String> {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn note(settings: &Settings) -> io::Result<()> {
+pub fn write_kept_name(settings: &Settings) -> io::Result<()> {
     let is_named = |key: &str| settings.named.iter().any(|named| named.name == key);
     let is_embedded = matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall);
     let folder = match settings.cluster {

@@ -159,7 +159,7 @@ impl Row {
         matches!(self.kind, Kind::Bool) || self.flag == Some("raft-bootstrap")
     }
 
-    const fn also(mut self, key: &'static str) -> Self {
+    const fn also_named(mut self, key: &'static str) -> Self {
         self.also = Some(key);
         self
     }
@@ -315,10 +315,10 @@ pub(super) const ROWS: &[Row] = &[
 
     key("auth.way", Kind::Choice(AuthWay::CHOICES), Is("anonymous"),
         "1 and 2 switch the data source on; auth-mode in its file chooses what identifies a client")
-        .also("auth-way").flag("auth-way"),
+        .also_named("auth-way").flag("auth-way"),
     key("auth.datasource", Kind::Choice(AuthSource::CHOICES), Is("free"), "where credentials and access rules are")
-        .also("auth-datasource").flag("auth-ds"),
-    key("auth.conf-path", Kind::Path, Preset::None, "YAML file of that data source").also("auth-path").flag("auth-path"),
+        .also_named("auth-datasource").flag("auth-ds"),
+    key("auth.conf-path", Kind::Path, Preset::None, "YAML file of that data source").also_named("auth-path").flag("auth-path"),
     key("auth.users-optional", Kind::Bool, Is("false"),
         "with datasource file, a missing conf-path is a file without users, which refuses every client; for a first start").compared(false),
     key("auth.blacklist-path", Kind::Path, Preset::None, "YAML file with the black and white list"),
@@ -481,21 +481,21 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.options.capabilities.maximum-keepalive", number(0, 65_535), Is("0"),
         "longest keep-alive of an MQTT 5.0 client, in seconds; MQTT 3 clients keep their own; 0 = no limit").reloads_for_new_connections(),
     key("mqtt.options.capabilities.compatibilities.obscure-not-authorized", Kind::Bool, Is("false"),
-        "answer unspecified error instead of not authorized").also("mqtt.options.compatibilities.obscure-not-authorized"),
+        "answer unspecified error instead of not authorized").also_named("mqtt.options.compatibilities.obscure-not-authorized"),
     key("mqtt.options.capabilities.compatibilities.passive-client-disconnect", Kind::Bool, Is("false"),
         "leave it to the client to close after a DISCONNECT was sent")
-        .also("mqtt.options.compatibilities.passive-client-disconnect")
+        .also_named("mqtt.options.compatibilities.passive-client-disconnect")
         .unused("the broker closes its side and waits two seconds for the client's"),
     key("mqtt.options.capabilities.compatibilities.always-return-response", Kind::Bool, Is("false"),
         "send response information and reason strings even if the client did not ask")
-        .also("mqtt.options.compatibilities.always-return-response")
+        .also_named("mqtt.options.compatibilities.always-return-response")
         .unused("there is no response information to return"),
     key("mqtt.options.capabilities.compatibilities.restore-sys-info-restart", Kind::Bool, Is("false"),
         "restore the counters of $SYS and of the statistics from the store after a restart")
-        .also("mqtt.options.compatibilities.restore-sys-info-restart").compared(false),
+        .also_named("mqtt.options.compatibilities.restore-sys-info-restart").compared(false),
     key("mqtt.options.capabilities.compatibilities.no-inherited-properties-on-ack", Kind::Bool, Is("false"),
         "do not copy user properties of a packet to its acknowledgement")
-        .also("mqtt.options.compatibilities.no-inherited-properties-on-ack")
+        .also_named("mqtt.options.compatibilities.no-inherited-properties-on-ack")
         .unused("acknowledgements never carry the properties of their packet"),
 
     key("cluster.node-name", Kind::Text, Derived("the host name"), "name of this node, unique in the cluster").flag("node-name"),
@@ -670,8 +670,8 @@ pub(super) const ROWS: &[Row] = &[
     key("log.info-file", Kind::Path, Preset::None, "file for the lines below error").flag("info-file"),
     key("log.error-file", Kind::Path, Preset::None, "file for errors").flag("error-file"),
     key("log.maxsize", number(1, 1 << 20), Is("100"), "size in MB at which a file is rotated").zero_is_default(),
-    key("log.max-age", days(36_500), Is("30d"), "age in days at which a rotated file is removed; 0 = no limit").also("log.maxage"),
-    key("log.max-backups", number(0, 10_000), Is("10"), "rotated files that are kept; 0 = all").also("log.maxbackups"),
+    key("log.max-age", days(36_500), Is("30d"), "age in days at which a rotated file is removed; 0 = no limit").also_named("log.maxage"),
+    key("log.max-backups", number(0, 10_000), Is("10"), "rotated files that are kept; 0 = all").also_named("log.maxbackups"),
     key("log.compress", Kind::Bool, Is("false"), "whether rotated files are compressed with gzip"),
     key("log.node-name", Kind::Text, Preset::None, "comqtt's node name in log lines").unused("the first line names the node"),
     key("log.caller", Kind::Bool, Is("false"), "comqtt's line numbers").unused("lines carry no line numbers"),

@@ -57,14 +57,14 @@ impl Walk<'_> {
         match root.content {
             Content::Map(pairs) => {
                 scope.has_cluster_block = pairs.iter().any(|(key, _)| key == "cluster");
-                self.block("", pairs, scope);
+                self.read_block("", pairs, scope);
             }
             _ => self.refuse(root.line, "a settings file is a block of keys".to_owned()),
         }
     }
 
     /// Takes the keys of the block at `path` ("" is the whole file, else it ends with a dot).
-    fn block(&mut self, path: &str, pairs: Vec<(String, Node)>, scope: &mut Scope) {
+    fn read_block(&mut self, path: &str, pairs: Vec<(String, Node)>, scope: &mut Scope) {
         for (name, node) in pairs {
             let key = format!("{path}{name}");
             if let Some(index) = table::index_of_key(&key) {
@@ -73,7 +73,7 @@ impl Walk<'_> {
                 self.list(list, node, &mut scope.items);
             } else if is_block(&key) {
                 match node.content {
-                    Content::Map(pairs) => self.block(&format!("{key}."), pairs, scope),
+                    Content::Map(pairs) => self.read_block(&format!("{key}."), pairs, scope),
                     content if content.is_empty() => {}
                     _ => {
                         self.refuse(node.line, format!("{key} is a block of keys, not a value"));
@@ -159,7 +159,7 @@ impl Walk<'_> {
                 continue;
             };
             let mut scope = Scope::default();
-            self.block(&format!("{list}[]."), pairs, &mut scope);
+            self.read_block(&format!("{list}[]."), pairs, &mut scope);
             found.push(Item { list, line, scope });
         }
     }

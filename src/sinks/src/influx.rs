@@ -273,7 +273,7 @@ impl Influx {
 }
 
 fn unreachable(error: reqwest::Error) -> Failure {
-    Failure::NotNow(match tls::distrust(&error) {
+    Failure::NotNow(match tls::explain_untrusted_certificate(&error) {
         Some(why) => why,
         None if error.is_timeout() => {
             return Failure::Overloaded(

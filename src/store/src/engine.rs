@@ -207,7 +207,7 @@ pub(crate) fn key_after(key: &[u8]) -> Vec<u8> {
 }
 
 /// Passes rows to `each` until a key does not begin with `prefix`.
-pub(crate) fn within<'a>(
+pub(crate) fn while_prefix<'a>(
     prefix: &'a [u8],
     each: Each<'a>,
 ) -> impl FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a {
@@ -426,7 +426,7 @@ pub(crate) trait Engine: Rows + Send {
 
     /// All rows whose key begins with `prefix`, in key order, until `each` breaks.
     fn scan_prefix(&self, table: Table, prefix: &[u8], each: Each<'_>) -> Result<()> {
-        self.scan(table, prefix, &mut within(prefix, each))
+        self.scan(table, prefix, &mut while_prefix(prefix, each))
     }
 
     /// A reader with which another thread can scan a table; `None` if the engine allows only one reader.

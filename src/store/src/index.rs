@@ -253,7 +253,7 @@ impl StoreIndex {
         let mut tombstones = Tombstones::default();
         tombstones.set_epoch(epoch);
         for (time, key) in stored {
-            tombstones.set(&key, Some(time));
+            tombstones.record_change(&key, Some(time));
         }
         self.tombstones = Some(tombstones);
         Ok(())
@@ -339,13 +339,13 @@ impl StoreIndex {
             }
         }
         for (topic, stamp) in &writes.removals {
-            self.removals.note(*topic, *stamp);
+            self.removals.record_removal(*topic, *stamp);
         }
         if let Some(tombstones) = &mut self.tombstones {
             let meta = writes.tables[Table::Meta as usize].iter();
             for (key, row) in meta.filter(|(key, _)| key.starts_with(tombstones::PREFIX)) {
                 let time = row.value.as_deref().map(rows::number);
-                tombstones.set(key, time.and_then(|time| time.ok()));
+                tombstones.record_change(key, time.and_then(|time| time.ok()));
             }
         }
         self.queues = writes.totals.unwrap_or(self.queues);
@@ -558,7 +558,7 @@ impl Edit<'_> {
                     .map(|(client_id, id)| (&**client_id, *id));
                 self.add_intent(publisher, owed);
             }
-            Op::Settled { id, shard } => self.settle(*id, *shard)?,
+            Op::Settled { id, shard } => self.settle_intent(*id, *shard)?,
             Op::Retained { message, stamp } => self.set_retained(message, *stamp)?,
             Op::Posted(entry) => {
                 let key = peers::outbox_key(entry.peer, entry.id);
@@ -621,7 +621,7 @@ impl Edit<'_> {
     }
 
     /// Takes a shard off an intent record, and removes the record with the last one.
-    fn settle(&mut self, id: MessageId, shard: ShardId) -> Result<()> {
+    fn settle_intent(&mut self, id: MessageId, shard: ShardId) -> Result<()> {
         let key = id.to_bytes();
         let Some(row) = self.get(Table::Intents, &key)? else {
             return Ok(());

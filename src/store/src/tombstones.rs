@@ -65,7 +65,7 @@ impl Tombstones {
     }
 
     /// Records a committed change: the tombstone `key` now has this `time`, or is removed.
-    pub(super) fn set(&mut self, key: &[u8], time: Option<u64>) {
+    pub(super) fn record_change(&mut self, key: &[u8], time: Option<u64>) {
         // only damage makes a key that is no topic
         let Ok(key) = str::from_utf8(key) else {
             return;
@@ -151,14 +151,14 @@ mod tests {
             let key = |number: usize| key(&format!("{number:0width$}")).expect("it fits");
             let mut tombstones = Tombstones::default();
             for number in 0..count {
-                tombstones.set(&key(number), Some(number as u64));
+                tombstones.record_change(&key(number), Some(number as u64));
             }
             // a second removal of a topic replaces its tombstone
-            tombstones.set(&key(0), Some(u64::MAX));
+            tombstones.record_change(&key(0), Some(u64::MAX));
             assert_eq!(tombstones.excess().count(), 0);
-            tombstones.set(&key(count), Some(u64::MAX));
+            tombstones.record_change(&key(count), Some(u64::MAX));
             assert_eq!(tombstones.excess().collect::<Vec<_>>(), [key(1)]);
-            tombstones.set(&key(1), None);
+            tombstones.record_change(&key(1), None);
             assert_eq!(tombstones.excess().count(), 0);
         }
     }
@@ -166,13 +166,13 @@ mod tests {
     #[test]
     fn tombstones_are_obsolete_by_their_arrival_whatever_their_stamps() {
         let mut tombstones = Tombstones::default();
-        tombstones.set(b"early", Some(u64::MAX));
-        tombstones.set(b"again", Some(1));
+        tombstones.record_change(b"early", Some(u64::MAX));
+        tombstones.record_change(b"again", Some(1));
         tombstones.set_epoch(1);
-        tombstones.set(b"again", Some(2));
+        tombstones.record_change(b"again", Some(2));
         assert_eq!(tombstones.obsolete(2).count(), 0, "a few stay");
         for number in 0..OBSOLETE_KEPT {
-            tombstones.set(number.to_string().as_bytes(), Some(3));
+            tombstones.record_change(number.to_string().as_bytes(), Some(3));
         }
         assert_eq!(tombstones.obsolete(0).count(), 0);
         assert!(tombstones.obsolete(1).eq([b"early"]));
@@ -182,9 +182,9 @@ mod tests {
     #[test]
     fn a_topic_that_is_cleared_again_and_again_displaces_no_other() {
         let mut tombstones = Tombstones::default();
-        tombstones.set(b"once", Some(0));
+        tombstones.record_change(b"once", Some(0));
         for time in 0..=TOMBSTONES_MAX as u64 {
-            tombstones.set(b"often", Some(time));
+            tombstones.record_change(b"often", Some(time));
             assert!(tombstones.queue.entry_count() <= 4);
         }
         assert_eq!((tombstones.len(), tombstones.excess().count()), (2, 0));

@@ -241,7 +241,7 @@ pub fn read(certificate: &Path, key: &Path) -> anyhow::Result<(Issued, Certifica
     };
     let issued = Issued {
         certificate: to_pem(&chain),
-        key: block(label, key.secret_der()),
+        key: pem_block(label, key.secret_der()),
     };
     Ok((issued, chain.swap_remove(0)))
 }
@@ -250,11 +250,11 @@ pub fn read(certificate: &Path, key: &Path) -> anyhow::Result<(Issued, Certifica
 pub fn to_pem<'a>(certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>) -> String {
     certificates
         .into_iter()
-        .map(|der| block("CERTIFICATE", der))
+        .map(|der| pem_block("CERTIFICATE", der))
         .collect()
 }
 
-fn block(label: &str, der: &[u8]) -> String {
+fn pem_block(label: &str, der: &[u8]) -> String {
     let lines: String = der
         .chunks(PEM_LINE_BYTES)
         .map(|line| STANDARD.encode(line) + "\n")

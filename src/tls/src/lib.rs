@@ -37,7 +37,7 @@ use rustls::{
 use self::anchors::Anchors;
 pub use self::listener::{ListenerCertificates, ListenerOptions};
 use self::server_trust::ServerTrust;
-pub use self::server_trust::{certificate_error, distrust};
+pub use self::server_trust::{certificate_error, explain_untrusted_certificate};
 use corqtt_settings::{TlsSettings, TlsVersion};
 
 /// The time budget of a shard's turn. A shard serves no other client while it signs, so a slower key gets a warning.

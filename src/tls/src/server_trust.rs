@@ -137,7 +137,7 @@ pub fn certificate_error<'a>(
 }
 
 /// If a connection has failed at the server's certificate: why, and how to trust it. The text is the same for each attempt.
-pub fn distrust(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+pub fn explain_untrusted_certificate(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext,
         NotValidYet, NotValidYetContext, UnknownIssuer,

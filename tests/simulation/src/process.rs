@@ -195,7 +195,11 @@ impl Process {
                 marks: to_all.cloned().collect(),
                 admission: node_state.clone(),
                 clients: Arc::clone(&clients),
-                restored: Some(restored.next().unwrap_or_else(corqtt_node::nothing)),
+                restored: Some(
+                    restored
+                        .next()
+                        .unwrap_or_else(corqtt_node::nothing_to_restore),
+                ),
             };
             let mut shard = Shard::new(ShardId(number), config.clone(), ports)?;
             let (sender, receiver) = mailbox::polled()?;
@@ -237,7 +241,7 @@ impl Process {
                 corqtt_cluster::begin_with(core, extensions, rows, ear, carrier, &*surroundings);
             let opened = begin.await?;
             let proposer = opened.proposer();
-            cluster::attend(&member, &proposer, mailboxes, config.shards.into());
+            cluster::spawn_mailbox_tasks(&member, &proposer, mailboxes, config.shards.into());
             // there is no admin API to take the other requests
             drop(quota_rounds::start(&proposer, node_state, to_probes));
             tokio::spawn(opened.run(stopped));

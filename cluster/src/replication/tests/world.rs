@@ -466,7 +466,7 @@ async fn keep_writing(shared: Arc<Mutex<Shared>>, replication: Arc<Replication>,
         let pause = lock(&shared).pause;
         sleep(pause).await;
         let led = replication
-            .led()
+            .led_replicas()
             .into_iter()
             .find(|replica| replica.owner == id(OWNER));
         let Some(replica) = led.filter(|_| lock(&shared).is_busy) else {

@@ -107,7 +107,7 @@ impl Shard {
         let connection = self.sessions[session].connection;
         if connection != ConnectionSlot::NONE {
             let close = Close {
-                reason: Some(self.obscured(ReasonCode::NOT_AUTHORIZED)),
+                reason: Some(self.obscured_reason(ReasonCode::NOT_AUTHORIZED)),
                 why: Why::Broker("its user was deleted, and another user takes its client id"),
                 keep_will: false,
             };

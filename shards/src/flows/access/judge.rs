@@ -33,7 +33,7 @@ impl<'a> Ruling<'a> {
     }
 
     /// The parts of a description for the API, such as `plant/# (deny)`.
-    pub(crate) fn words(self) -> [&'a str; 3] {
+    pub(crate) fn description_parts(self) -> [&'a str; 3] {
         match self {
             Self::Of(Decision {
                 rule: Some(rule),

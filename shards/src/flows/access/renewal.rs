@@ -135,7 +135,7 @@ impl Shard {
             return self.refuse_why(slot, None, ReasonCode::NOT_AUTHORIZED, why);
         }
         let close = Close {
-            reason: Some(self.obscured(reason)),
+            reason: Some(self.obscured_reason(reason)),
             why,
             keep_will,
         };

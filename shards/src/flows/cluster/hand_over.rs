@@ -34,7 +34,7 @@ impl Shard {
     /// Handles a request of the cluster thread, which is answered under `ticket`.
     pub(crate) fn handle_ask(&mut self, ticket: u64, ask: Ask) {
         let reply = match ask {
-            Ask::Floor { peer } => Reply::Floor(self.floor(peer)),
+            Ask::Floor { peer } => Reply::Floor(self.lowest_matched_index(peer)),
             Ask::Wills { client_id } => {
                 if self.wills.await_arrival(&client_id, Waiter::Reply(ticket)) {
                     return self.hand_overs.defer_reply(ticket, 1, Reply::Done);
@@ -69,12 +69,12 @@ impl Shard {
                 client_id,
                 began,
                 step,
-            } => return self.step(ticket, client_id, began, step),
+            } => return self.take_hand_over_step(ticket, client_id, began, step),
         };
         self.cluster.send(ToCluster::Reply(ticket, reply));
     }
 
-    fn step(&mut self, ticket: u64, client_id: Arc<str>, began: u64, step: Step) {
+    fn take_hand_over_step(&mut self, ticket: u64, client_id: Arc<str>, began: u64, step: Step) {
         let is_in_it = |session: &SessionSlot| self.hand_overs.takes_part(*session, began);
         let session = self.sessions.find(&client_id).filter(is_in_it);
         let tells_routes = matches!(step, Step::Shadow(_) | Step::Adopt { .. });
@@ -89,7 +89,7 @@ impl Shard {
             || matches!(step, Step::Freeze) && self.persistence.is_full();
         let reply = match (step, session) {
             (Step::Freeze, _) => self.freeze(&client_id, began),
-            (Step::Shadow(filters), _) => self.shadow(&client_id, began, filters),
+            (Step::Shadow(filters), _) => self.create_shadow_session(&client_id, began, filters),
             (Step::Copy { cut, is_whole }, Some(session)) => self.copy(session, cut, is_whole),
             // other sessions may have filled the store or memory since the shadow was made
             (Step::Adopt { .. }, Some(_)) if !self.takes_sessions() => Reply::Refused,
@@ -129,12 +129,12 @@ impl Shard {
     }
 
     /// See [`Ask::Floor`].
-    fn floor(&self, peer: Option<u64>) -> u64 {
+    fn lowest_matched_index(&self, peer: Option<u64>) -> u64 {
         let streams = self.outbound.iter();
         let streams =
             streams.filter(|(stream, _)| self.cluster.replica().nodes().behind(*stream) == peer);
         let waiting = match peer {
-            Some(peer) => self.outboxes.floor(peer),
+            Some(peer) => self.outboxes.lowest_matched_index(peer),
             None => {
                 let fan_outs = self.fan_outs.indexes();
                 let all = fan_outs.chain(self.persistence.forwards().indexes());
@@ -142,7 +142,7 @@ impl Shard {
             }
         };
         streams
-            .map(|(_, stream)| stream.floor())
+            .map(|(_, stream)| stream.lowest_matched_index())
             .chain(waiting)
             .chain(self.wills.floor())
             .fold(self.fence.applied(), u64::min)
@@ -198,7 +198,12 @@ impl Shard {
         !is_full && !self.lifecycle.is_draining()
     }
 
-    fn shadow(&mut self, client_id: &str, began: u64, filters: Vec<Filter>) -> Reply {
+    fn create_shadow_session(
+        &mut self,
+        client_id: &str,
+        began: u64,
+        filters: Vec<Filter>,
+    ) -> Reply {
         let fits = !self.persistence.has_store() || client_id.len() <= CLIENT_ID_BYTES_MAX;
         if !self.takes_sessions() || !fits || self.sessions.find(client_id).is_some() {
             return Reply::Refused;

@@ -49,7 +49,7 @@ impl Shard {
         }
         routed.retained_copies.remove(stream);
         // a late message for a moved session needs no new room: it had room in a queue or in another node's outbox
-        let is_relayed = routed.only().is_some();
+        let is_relayed = routed.only_recipient().is_some();
         if !is_relayed && let Err(reason) = self.make_outbox_room(peer, is_linked, is_accepted) {
             self.metrics.count_drop(reason);
             routed.refused |= needs_durable_ack || is_linked;
@@ -72,7 +72,7 @@ impl Shard {
             passed_on: routed.passed_on,
             retained: to.retained,
             index: routed.index,
-            only: routed.only().cloned(),
+            only: routed.only_recipient().cloned(),
             at_ms: self.now.wall_ms,
         });
         entry.is_accepted = is_accepted;

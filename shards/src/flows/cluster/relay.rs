@@ -78,13 +78,17 @@ impl Shard {
     /// Whether the session in `slot` takes a message through a non-shared subscription. If `slot` only holds the filters of
     /// a forwarding record, returns false and relays the message if the record covers it.
     #[cold]
-    pub(crate) fn takes(
+    pub(crate) fn takes_unshared(
         &mut self,
         slot: SessionSlot,
         outgoing: &mut Outgoing<'_>,
         routed: &mut Routed,
     ) -> bool {
-        let is_for = |client_id: &str| routed.only().is_none_or(|only| **only == *client_id);
+        let is_for = |client_id: &str| {
+            routed
+                .only_recipient()
+                .is_none_or(|only| **only == *client_id)
+        };
         if let Some(record) = self.forwarding.of_stand_in(slot) {
             if (record.since.max(1)..record.until).contains(&routed.index)
                 && is_for(&record.client_id)

@@ -201,7 +201,10 @@ impl Shard {
     ) -> bool {
         // only a peer's message goes on, and only within this node, so that nodes which disagree on a home do not bounce it
         let is_of_peer = self.config.is_node(from);
-        let Some(address) = routed.only().and_then(|only| Address::parse(only)) else {
+        let Some(address) = routed
+            .only_recipient()
+            .and_then(|only| Address::parse(only))
+        else {
             let home = |shard: &Self| match is_of_peer {
                 true => shard.home_shard_of(filter),
                 false => shard.me,

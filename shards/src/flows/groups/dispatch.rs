@@ -66,7 +66,7 @@ impl Shard {
                 // what this shard's members will take soon is given only to a member that would otherwise idle
                 let gives_ahead = left > needed;
                 if self.dispatch_to_member(group, waiting, &mut takers)
-                    || self.decline(group, waiting)
+                    || self.pass_on_unreadable(group, waiting)
                     || self.dispatch_to_remote(group, waiting, gives_ahead)
                 {
                     left = left.saturating_sub(1);
@@ -119,7 +119,7 @@ impl Shard {
         }
         let remotes = group.remotes.all();
         let mut turns = (0..remotes.len()).map(|step| (group.remote_turn + step) % remotes.len());
-        let Some(at) = turns.find(|at| remotes[*at].wants(gives_ahead)) else {
+        let Some(at) = turns.find(|at| remotes[*at].wants_message(gives_ahead)) else {
             return false;
         };
         group.remote_turn = at + 1;
@@ -129,7 +129,7 @@ impl Shard {
 
     /// Passes a message that no connected member of this shard may read on to the next shard, or after a full round sets it
     /// aside. Returns false if it stays.
-    pub(super) fn decline(&mut self, group: &mut Group, waiting: Waiting) -> bool {
+    pub(super) fn pass_on_unreadable(&mut self, group: &mut Group, waiting: Waiting) -> bool {
         let (online, topic) = (&group.members.online, self.topic_of(waiting));
         if online.is_empty()
             || online.iter().any(|each| self.may_read(each.session, topic))

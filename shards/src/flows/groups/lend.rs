@@ -57,7 +57,7 @@ impl Shard {
                 DropReason::Expired
             } else if topic.starts_with('$')
                 && tenants.deletions() > 0
-                && Deleted::new(tenants).has(topic)
+                && Deleted::new(tenants).contains_topic(topic)
             {
                 // a back end would take it for a message of the next tenant with that name
                 DropReason::NotAuthorized
@@ -142,7 +142,7 @@ impl Shard {
                 let receipt = receipts.open_for_move(Waiter::Lent(ticket));
                 routed.former_copy = FormerCopy::by(receipt);
                 self.hand_to_member(member, filter, &mut outgoing, &mut routed);
-                self.groups.lend(ticket, lent);
+                self.groups.keep_until_answered(ticket, lent);
                 self.receipt_done(receipt);
             }
             (QoS::ExactlyOnce, false) if is_stored => {
@@ -193,7 +193,7 @@ impl Shard {
 
     fn lend_until_answered(&mut self, lent: Lent, routed: &Routed) {
         let ticket = self.groups.reserve_ticket();
-        self.groups.lend(ticket, lent);
+        self.groups.keep_until_answered(ticket, lent);
         let mut answers = Answers::new(Waiter::Lent(ticket));
         answers.await_routed(self, routed);
         answers.close(self);

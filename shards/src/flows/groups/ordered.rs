@@ -204,7 +204,7 @@ impl Shard {
         };
         let next_in_rank = || (0..plan.members.len()).filter(may_read).max_by_key(rank);
         let Some(at) = Some(owner).filter(may_read).or_else(next_in_rank) else {
-            return self.decline(group, waiting);
+            return self.pass_on_unreadable(group, waiting);
         };
         let (member, has_room) = (plan.members[at], plan.has_room[at]);
         let is_known = at == owner && group.order.owners(is_everywhere).is_exclusive(bucket);

@@ -111,7 +111,7 @@ impl Shard {
                     Demand::default()
                 }
             };
-            if remote.tell(&envelope.report, &demand) {
+            if remote.mark_reported(&envelope.report, &demand) {
                 envelope.to = Some((remote.shard(), demand));
                 self.send_envelope(StreamSet::of(remote.stream()), &envelope);
             }

@@ -159,7 +159,7 @@ impl Shard {
     }
 
     /// Adds a message from the queue of `from` to its group's backlog. Returns false if this shard keeps none for the message.
-    pub(crate) fn inherit(
+    pub(crate) fn add_unsent_to_backlog(
         &mut self,
         unsent: &Unsent,
         from: FormerOwner,

@@ -370,7 +370,7 @@ impl Shard {
         if let Some(granted) = admitted.granted {
             self.log_in(session, *granted);
         }
-        let mut terms = self.terms(
+        let mut terms = self.connack_terms(
             connect,
             session_present,
             admitted.assigned,
@@ -507,7 +507,7 @@ impl Shard {
         (if is_granted { wanted } else { maximum }, wanted)
     }
 
-    fn terms(
+    fn connack_terms(
         &self,
         connect: &Connect<'_>,
         session_present: bool,

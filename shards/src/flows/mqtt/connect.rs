@@ -362,7 +362,7 @@ impl Shard {
     }
 
     /// The reason code to send. With `obscure-not-authorized`, Not authorized becomes Unspecified error.
-    pub(crate) fn obscured(&self, reason: ReasonCode) -> ReasonCode {
+    pub(crate) fn obscured_reason(&self, reason: ReasonCode) -> ReasonCode {
         let is_obscure = self.config.compatibilities.obscure_not_authorized;
         if is_obscure && reason == ReasonCode::NOT_AUTHORIZED {
             ReasonCode::UNSPECIFIED_ERROR
@@ -384,7 +384,7 @@ impl Shard {
             reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD && matches!(why, Why::Denied(_));
         // as in comqtt, a client before 5.0 gets return code 5 for a wrong password
         let hides_login = !version.is_v5() || self.config.compatibilities.obscure_not_authorized;
-        let sent_reason = self.obscured(if is_bad_login && hides_login {
+        let sent_reason = self.obscured_reason(if is_bad_login && hides_login {
             ReasonCode::NOT_AUTHORIZED
         } else {
             reason

@@ -217,7 +217,7 @@ impl Shard {
         let connection = &self.connections[slot];
         let session = connection.session;
         let sent_reason = if connection.version.is_v5() {
-            self.obscured(reason)
+            self.obscured_reason(reason)
         } else {
             ReasonCode::SUCCESS
         };

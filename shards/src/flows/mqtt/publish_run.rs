@@ -175,7 +175,7 @@ impl Shard {
             } else {
                 self.route_in_run(&mut run, &message, id, || Next::Nothing, &mut routed);
             }
-            let continues = routed.continues();
+            let continues = routed.is_fanning_out();
             self.acknowledge(slot, qos, packet_id, routed);
             if continues {
                 break;

@@ -20,7 +20,7 @@ use crate::access::table::Judged;
 use crate::event_loop::job::Job;
 use crate::flows::tenants::quotas::Room;
 use crate::limited::Limited;
-use crate::mqtt::filters::{Filters, Subscribing, Wanted, filter_work, part, wanting};
+use crate::mqtt::filters::{Filters, Subscribing, Wanted, decode_wanted, filter_work, part};
 use crate::mqtt::pending::Pending;
 use crate::mqtt::problems::ProblemKind;
 use crate::shard::Shard;
@@ -126,7 +126,7 @@ impl Shard {
         if matches!(progress, Progress::Ended) {
             return;
         }
-        under_way.filters = filters.keep(self.limits.memory());
+        under_way.filters = filters.into_bytes(self.limits.memory());
         self.connections[slot].wait_for(Pending::Subscribe(under_way));
         if matches!(progress, Progress::NextTurn) {
             let key = self.connections.key(slot);
@@ -210,7 +210,7 @@ impl Shard {
         let connection = &self.connections[slot];
         under_way.retained.len() <= LOOK_FIRST_MAX
             && !connection.paging
-            && wanting(&under_way.retained, filters, connection.version)
+            && decode_wanted(&under_way.retained, filters, connection.version)
                 .filter_map(|(filter, _)| self.qualify_filter(connection.session, filter))
                 .any(|filter| self.is_retained_elsewhere(TopicFilter::trusted(&filter)))
     }
@@ -292,7 +292,7 @@ impl Shard {
                     under_way.codes.push(if version == Version::V31 {
                         options.qos.bits()
                     } else {
-                        self.obscured(reason).0
+                        self.obscured_reason(reason).0
                     });
                     continue;
                 }

@@ -358,7 +358,7 @@ impl Shard {
             }
         }
         // the bytes before an error still count: they may be a PUBLISH or DISCONNECT
-        let count = layers.give(&scratch.mqtt, into);
+        let count = layers.copy_or_buffer(&scratch.mqtt, into);
         layers.note_read(taken, scratch.mqtt.len());
         layers.is_ended |= layers.transport.is_ended();
         let answers = !layers.unsent().is_empty();

@@ -75,7 +75,7 @@ impl Shard {
     /// Handles the packets that may overtake the held PUBLISH, and removes them from `bytes`. Returns false if the budget
     /// ran out.
     fn handle_overtaking(&mut self, slot: ConnectionSlot, bytes: &mut Vec<u8>) -> bool {
-        let Some(searched) = self.searched(slot).copied() else {
+        let Some(searched) = self.searched_bytes_mut(slot).copied() else {
             return true;
         };
         let version = self.connections[slot].version;
@@ -106,7 +106,7 @@ impl Shard {
             next += size;
         }
         bytes.drain(write_at..next);
-        if let Some(searched) = self.searched(slot) {
+        if let Some(searched) = self.searched_bytes_mut(slot) {
             *searched = write_at;
         }
         let is_searched = !self.budget.is_spent();
@@ -114,7 +114,7 @@ impl Shard {
         is_searched
     }
 
-    fn searched(&mut self, slot: ConnectionSlot) -> Option<&mut usize> {
+    fn searched_bytes_mut(&mut self, slot: ConnectionSlot) -> Option<&mut usize> {
         match self.connections[slot].pending.as_deref_mut() {
             Some(Pending::Held(held)) => Some(&mut held.searched),
             Some(Pending::Routes { searched, .. }) => Some(searched),

@@ -150,7 +150,9 @@ impl Shard {
             |session, topic| {
                 let is_allowed = acl
                     .is_none_or(|acl| judge_read(acl, topic, names_of(session), options).allowed)
-                    && deleted.as_ref().is_none_or(|deleted| !deleted.has(topic));
+                    && deleted
+                        .as_ref()
+                        .is_none_or(|deleted| !deleted.contains_topic(topic));
                 if !is_allowed {
                     last_denied.set(topic.into());
                 }

@@ -134,7 +134,9 @@ impl Shard {
                 )
                 && !ruling.allows()
             {
-                problem.rule.extend(ruling.words().map(shortened));
+                problem
+                    .rule
+                    .extend(ruling.description_parts().map(shortened));
             }
         }
         let slot = &self.sessions[session];

@@ -103,7 +103,7 @@ impl Shard {
                 return self.publish_by_order(message, Source::Removal, caller);
             }
         };
-        self.budget.spend(cost.work());
+        self.budget.spend(cost.cost());
         let answer = Answer::Inspected(response);
         reply.push(Reply { id, answer });
     }

@@ -118,7 +118,8 @@ impl Shard {
                             qos: options.qos,
                             is_online: state.is_connected(),
                             queued: state.queue_len(),
-                            ruling: ruling.map(|rule| (rule.allows(), rule.words().concat())),
+                            ruling: ruling
+                                .map(|rule| (rule.allows(), rule.description_parts().concat())),
                         });
                     }
                 }

@@ -115,7 +115,7 @@ impl Shard {
         let asks_others =
             !routed.awaited.is_empty() || !routed.outboxes.is_empty() || routed.intent.is_some();
         let may_be_refused =
-            id.is_some() && (asks_others || !copies.is_empty() || routed.continues());
+            id.is_some() && (asks_others || !copies.is_empty() || routed.is_fanning_out());
         let waits = id.is_some() && acks_wait || may_be_refused;
         let waiter = self.acknowledge_with_copies(slot, publish, routed, copies, waits);
         let Some(feed) = self.observers.feed() else {

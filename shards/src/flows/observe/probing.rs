@@ -335,6 +335,6 @@ impl Shard {
             Probe::Dispatch(dispatch) => self.observers.open_feed().set_dispatch(dispatch),
             Probe::Halt => self.lifecycle.halt(),
         }
-        self.budget.spend(cost.work());
+        self.budget.spend(cost.cost());
     }
 }

@@ -222,7 +222,7 @@ impl Shard {
         self.trace_decision(session, name, topic, |shard| {
             let ruling = shard.judge(session, judged, topic);
             ruling
-                .map(|ruling| format!("rule={:?}", ruling.words().concat()))
+                .map(|ruling| format!("rule={:?}", ruling.description_parts().concat()))
                 .unwrap_or_default()
         });
     }

@@ -16,7 +16,7 @@ use corqtt_topics::{ClientKey, Cursor, ShardId, Stamp, StreamSet, Subscription};
 use crate::event_loop::budget::SMALL_STEPS_PER_CLOCK_READ;
 use crate::event_loop::message::ToShard;
 use crate::flows::mqtt::subscribe::LOOK_FIRST_MAX;
-use crate::mqtt::filters::{Filters, Wanted, Wanting, filter_work, part, wanting};
+use crate::mqtt::filters::{Filters, Wanted, Wanting, decode_wanted, filter_work, part};
 use crate::net::connection::Stage;
 use crate::retained::pages::{First, Pages, Paging, Rest, Seen};
 use crate::routed::Routed;
@@ -74,7 +74,7 @@ impl Shard {
         let stays = may_come && wanted_filters.len() > LOOK_FIRST_MAX;
         let mut done = 0;
         if !stays && self.pages.get(slot).is_none_or(has_room) {
-            let filters = wanting(&wanted_filters, &filters, version);
+            let filters = decode_wanted(&wanted_filters, &filters, version);
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
                 self.budget.spend(filter_work(filter));
                 let number = number + done as u64;
@@ -94,7 +94,7 @@ impl Shard {
         let left = wanted_filters.len() - done;
         if left > 0 {
             let rest = Rest {
-                filters: filters.keep(self.limits.memory()),
+                filters: filters.into_bytes(self.limits.memory()),
                 version,
                 wanted_filters,
                 done,
@@ -180,7 +180,7 @@ impl Shard {
         if goes_on {
             let client = self.connections[slot].session.key();
             let wanted_filters = &rest.wanted_filters[rest.done..];
-            let filters = wanting(wanted_filters, &rest.filters, rest.version);
+            let filters = decode_wanted(wanted_filters, &rest.filters, rest.version);
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
                 let number = rest.number + rest.done as u64;
                 rest.done += 1;

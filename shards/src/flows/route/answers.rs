@@ -31,7 +31,7 @@ impl Answers {
 
     /// Counts one answer that the caller has to give to the returned waiter.
     #[inline]
-    pub(crate) const fn promise(&mut self) -> Waiter {
+    pub(crate) const fn expect_answer(&mut self) -> Waiter {
         self.count += 1;
         self.waiter
     }
@@ -41,8 +41,8 @@ impl Answers {
     pub(crate) fn await_routed(&mut self, shard: &mut Shard, routed: &Routed) {
         self.await_receivers(shard, routed);
         self.await_writes(shard, routed);
-        if routed.continues() {
-            shard.fan_outs.set_next(Next::Release(self.promise()));
+        if routed.is_fanning_out() {
+            shard.fan_outs.set_next(Next::Release(self.expect_answer()));
         }
     }
 
@@ -52,11 +52,11 @@ impl Answers {
         let mut copies = routed.retained_copies;
         for &(stream, item) in &routed.awaited {
             let stream = ShardId(stream);
-            shard.outbound[stream].wait_for(item, self.promise(), copies.remove(stream));
+            shard.outbound[stream].wait_for(item, self.expect_answer(), copies.remove(stream));
             shard.metrics.waits_for_stream(stream, item);
         }
         for stream in routed.outboxes {
-            shard.await_outbox(stream, self.promise());
+            shard.await_outbox(stream, self.expect_answer());
         }
     }
 
@@ -72,10 +72,10 @@ impl Answers {
         }
         match wait {
             AckWait::Receipt(receipt) => {
-                return persistence.wait_for_receipt(receipt, self.promise());
+                return persistence.wait_for_receipt(receipt, self.expect_answer());
             }
-            AckWait::Backlog => persistence.backlog_mut().wait(self.promise()),
-            AckWait::Commit => persistence.wait(self.promise()),
+            AckWait::Backlog => persistence.backlog_mut().wait(self.expect_answer()),
+            AckWait::Commit => persistence.wait(self.expect_answer()),
             AckWait::Nothing => {}
         }
         if let Some(unused) = routed.receipt {
@@ -86,7 +86,7 @@ impl Answers {
     /// Forwards a message after the next commit, and waits for each shard with subscribers.
     pub(crate) fn await_forward(&mut self, shard: &mut Shard, mut forward: Forward) {
         for _ in 0..forward.intent.receivers().count_ones() {
-            forward.waiter = Some(self.promise());
+            forward.waiter = Some(self.expect_answer());
         }
         shard.persistence.forward(forward);
     }
@@ -94,7 +94,7 @@ impl Answers {
     /// Waits until every shard and node has applied this shard's interest so far.
     pub(crate) fn await_interest(&mut self, shard: &mut Shard) {
         for one in shard.outbound.unconfirmed_interest() {
-            shard.await_interest(&[one], self.promise());
+            shard.await_interest(&[one], self.expect_answer());
         }
     }
 

@@ -193,13 +193,16 @@ impl Shard {
     ) -> bool {
         if let Some(tap) = self.operators.tap(session) {
             // a message that is relayed for a moved session is only a second copy for one client
-            if routed.only().is_none() {
+            if routed.only_recipient().is_none() {
                 tap.push(|| outgoing.share(), routed.publisher);
             }
             return true;
         }
-        let may_have_moved = self.forwarding.until() > 0 || routed.only().is_some();
-        if may_have_moved && grant.group.is_none() && !self.takes(session, outgoing, routed) {
+        let may_have_moved = self.forwarding.until() > 0 || routed.only_recipient().is_some();
+        if may_have_moved
+            && grant.group.is_none()
+            && !self.takes_unshared(session, outgoing, routed)
+        {
             return true;
         }
         grant.retain && self.queue_retained_for_bridge(session, outgoing.message(), qos, routed)

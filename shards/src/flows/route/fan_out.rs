@@ -60,7 +60,7 @@ impl Shard {
                 .min(fan_out_step(outgoing.message().size())),
             // moved, not copied: there may be hundreds of thousands of hits
             matches: std::mem::take(matches),
-            begun: self.sessions.begun(),
+            begun: self.sessions.begun_count(),
             publisher,
             source,
             next,
@@ -104,7 +104,7 @@ impl Shard {
         let mut frame = Frame::default();
         let mut outgoing = Outgoing::shared(&job.message, &mut frame);
         outgoing.set_accepted(job.is_accepted);
-        if job.routed.only().is_some() {
+        if job.routed.only_recipient().is_some() {
             outgoing.set_transfer();
         }
         outgoing.set_id(job.id);

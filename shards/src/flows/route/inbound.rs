@@ -107,7 +107,7 @@ impl Shard {
                         let number = batch.first + index as u64;
                         let routed = self.handle_forwarded(message, publish, groups, from, number);
                         self.finish_item(from, number, &routed, publish);
-                        routed.continues()
+                        routed.is_fanning_out()
                     };
                     if continues {
                         self.inbound.pause(batch, next, Pause::FanOut);
@@ -197,7 +197,7 @@ impl Shard {
                 // a message that leaves nothing to wait for leaves `routed` fit for the next one
                 if !routed.is_done() {
                     self.finish_item(from, item, &routed, publish);
-                    if routed.continues() {
+                    if routed.is_fanning_out() {
                         break true;
                     }
                     routed = options(self);
@@ -520,7 +520,7 @@ impl Shard {
         publisher: Publisher,
         routed: &mut Routed,
     ) {
-        let shards = routed.only().map_or(StreamSet::ALL, |only| {
+        let shards = routed.only_recipient().map_or(StreamSet::ALL, |only| {
             StreamSet::from_bits(1 << self.shard_of(only))
         });
         for shard in matches.streams() & shards {

@@ -131,7 +131,7 @@ impl Shard {
             next,
             &mut routed,
         );
-        if matches.groups.is_empty() && !routed.continues() {
+        if matches.groups.is_empty() && !routed.is_fanning_out() {
             routed.progress = Progress::Repeatable;
         }
         self.router.put_frame(frame);
@@ -417,8 +417,9 @@ impl Shard {
         );
         self.copy_to_sinks(&message.as_ref(), sender, &mut routed);
         // the later steps of a fan-out may store copies too
-        let may_store_later =
-            routed.continues() && message.qos > QoS::AtMostOnce && self.persistence.has_store();
+        let may_store_later = routed.is_fanning_out()
+            && message.qos > QoS::AtMostOnce
+            && self.persistence.has_store();
         let is_stored = routed.stored || routed.intent.is_some() || may_store_later;
         if let Some(serial) = routed.will_serial(routed.matched) {
             self.cluster.send(ToCluster::Marked(serial));

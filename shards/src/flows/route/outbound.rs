@@ -58,7 +58,7 @@ impl Shard {
         routed: &mut Routed,
     ) {
         let Some(id) = outgoing.id() else { return };
-        let (index, only) = (routed.index, routed.only().cloned());
+        let (index, only) = (routed.index, routed.only_recipient().cloned());
         let intent = routed.intent.get_or_insert_with(|| {
             Box::new(IntentRecord {
                 id,
@@ -149,7 +149,10 @@ impl Shard {
             // those of persistent sessions
             stream.is_full() || !is_linked && !waits && stream.is_half_full()
         };
-        if is_full && (is_node || message.qos == QoS::AtMostOnce) && routed.only().is_none() {
+        if is_full
+            && (is_node || message.qos == QoS::AtMostOnce)
+            && routed.only_recipient().is_none()
+        {
             self.metrics.count_stream_full();
             if is_node && to.retained.is_some() {
                 self.cluster.replica().missed(to.stream);

@@ -52,7 +52,7 @@ impl Shard {
     fn mark_routes(&mut self, slot: ConnectionSlot) {
         let items = self.outbound.unconfirmed_interest();
         let session = self.connections[slot].session;
-        self.sessions[session].awaited_routes = self.route_waits.mark(items);
+        self.sessions[session].awaited_routes = self.route_waits.mark_unconfirmed(items);
     }
 
     /// Stops decoding in front of a PUBLISH if the connection's routes are not confirmed. Returns whether it did. The second
@@ -70,7 +70,8 @@ impl Shard {
             self.announce_ahead(slot, &unread[packet_bytes..]);
         }
         let mark = self.sessions[self.connections[slot].session].awaited_routes;
-        self.route_waits.hold(mark, self.connections.key(slot));
+        self.route_waits
+            .hold_connection(mark, self.connections.key(slot));
         self.connections[slot].wait_for(Pending::Routes {
             packet_bytes,
             searched: 0,

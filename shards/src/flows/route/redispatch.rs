@@ -100,7 +100,7 @@ impl Shard {
             self.metrics.count_drop(DropReason::SessionEnded);
             return Moved::Gone;
         };
-        if self.inherit(unsent, from, frame) {
+        if self.add_unsent_to_backlog(unsent, from, frame) {
             return Moved::Gone;
         }
         let publisher = Publisher {

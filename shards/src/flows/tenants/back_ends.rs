@@ -64,7 +64,7 @@ impl Shard {
         let deleted = Deleted::new(self.node.tenants());
         let state = &mut self.sessions[session].session;
         let drops = self.metrics.session_drops_mut();
-        state.scan_head((from, max), |topic| deleted.has(topic), drops)
+        state.scan_head((from, max), |topic| deleted.contains_topic(topic), drops)
     }
 
     pub(crate) fn scan_page(&mut self, session: SessionSlot, wanted: WantedPage, page: Page) {
@@ -79,7 +79,7 @@ impl Shard {
         state.scan_page(
             (wanted, page.upto),
             messages,
-            |topic| deleted.has(topic),
+            |topic| deleted.contains_topic(topic),
             drops,
         );
         self.count_session_drops(session, "");

@@ -39,7 +39,7 @@ impl<'a> Deleted<'a> {
     }
 
     #[inline(never)]
-    pub(crate) fn has(&self, topic: &str) -> bool {
+    pub(crate) fn contains_topic(&self, topic: &str) -> bool {
         let Some(own) = namespace::split_topic(topic).0 else {
             return false;
         };

@@ -55,7 +55,7 @@ impl Shard {
             } else {
                 entry.session.message_bytes()
             };
-            member.set(Quota::QueuedBytes, bytes as u64);
+            member.force_amount(Quota::QueuedBytes, bytes as u64);
         }
     }
 
@@ -72,13 +72,13 @@ impl Shard {
         let entry = &mut self.sessions[session];
         if let Some(member) = &mut entry.member {
             let subscriptions = self.router.topics().subscription_count(session.key());
-            member.set(
+            member.force_amount(
                 Quota::Connections,
                 (entry.connection != ConnectionSlot::NONE).into(),
             );
             let is_client = u64::from(!is_segment_id(entry.session.client_id()));
-            member.set(Quota::Sessions, is_client);
-            member.set(Quota::Subscriptions, is_client * subscriptions as u64);
+            member.force_amount(Quota::Sessions, is_client);
+            member.force_amount(Quota::Subscriptions, is_client * subscriptions as u64);
             self.meter_queue(session);
         }
     }
@@ -104,7 +104,7 @@ impl Shard {
                 continue;
             }
             if self.is_counted(client_id, quota) {
-                member.set(quota, 1);
+                member.force_amount(quota, 1);
                 continue;
             }
             let room = ask_peers(member.tenant(), quota, 1, rounds);
@@ -284,7 +284,7 @@ impl Shard {
             return Ok(());
         };
         let Err((rate, wait_ns)) =
-            tenant.pace(bytes as u64, self.now.mono_ms * 1_000_000, is_leaving)
+            tenant.charge_publish(bytes as u64, self.now.mono_ms * 1_000_000, is_leaving)
         else {
             return Ok(());
         };

@@ -17,7 +17,7 @@ impl Partition {
         for &found in &self.look_up.found {
             let entry = self.filters.entry(found);
             if entry.remotes != remotes::EMPTY {
-                let set = self.remotes.set(entry.remotes);
+                let set = self.remotes.shards_at(entry.remotes);
                 to.streams |= set.shards;
                 to.persistent |= set.persistent;
             }

@@ -29,7 +29,7 @@ impl Partition {
             cursor: at.into(),
             filter: &entry.filter,
             subscribers: self.filters.subscribers(at).len() as u64,
-            elsewhere: self.remotes.set(entry.remotes).shards.low_bits(),
+            elsewhere: self.remotes.shards_at(entry.remotes).shards.low_bits(),
         });
         let groups = self
             .groups

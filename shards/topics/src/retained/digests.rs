@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Stamp;
-use crate::hash::{scatter, stable};
+use crate::hash::{scatter, stable_hash};
 
 /// The number of hash buckets. A node that differs in one topic sends that topic's whole bucket.
 const PARTS: usize = 4096;
@@ -69,7 +69,7 @@ impl Digests {
 }
 
 fn digest(topic: &str, stamp: Stamp) -> (u64, u64) {
-    let hash = stable(topic);
+    let hash = stable_hash(topic);
     let digest = scatter(scatter(hash ^ stamp.time) ^ stamp.origin);
     (hash, digest)
 }
@@ -102,7 +102,7 @@ impl Parts {
     /// Whether the topic's bucket is in the set.
     #[must_use]
     pub fn contains(&self, topic: &str) -> bool {
-        let part = part(stable(topic));
+        let part = part(stable_hash(topic));
         self.0[part / 64] & 1 << (part % 64) != 0
     }
 }

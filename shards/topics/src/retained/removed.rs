@@ -108,7 +108,7 @@ impl Removed {
     }
 
     /// Adds a tombstone for `topic`, after evicting those that are obsolete or exceed the limits.
-    pub(super) fn note(&mut self, topic: &str, stamp: Stamp) {
+    pub(super) fn add_tombstone(&mut self, topic: &str, stamp: Stamp) {
         while let Some(first) = self.queue.front()
             && (self.is_full() || self.is_over(first.stamp, stamp))
         {
@@ -196,16 +196,16 @@ mod tests {
     #[test]
     fn removals_are_forgotten_by_number_and_by_time() {
         let mut removed = Removed::default();
-        removed.note("first", at(2));
+        removed.add_tombstone("first", at(2));
         for _ in 1..REMOVED_MAX {
-            removed.note("again", at(3));
+            removed.add_tombstone("again", at(3));
         }
         assert!(removed.is_after("first", at(1)));
-        removed.note("again", at(4));
+        removed.add_tombstone("again", at(4));
         assert!(!removed.is_after("first", at(1)));
         assert!(removed.is_after("again", at(4)));
         assert!(!removed.is_after("again", at(5)));
-        removed.note("late", at(5 + ON_ITS_WAY_MAX));
+        removed.add_tombstone("late", at(5 + ON_ITS_WAY_MAX));
         assert_eq!(
             (removed.queue.topic_count(), removed.queue.entry_count()),
             (1, 1)
@@ -217,7 +217,7 @@ mod tests {
         let mut removed = Removed::shared();
         for number in 0..30_000 {
             removed.epoch = number / 10_000;
-            removed.note(&number.to_string(), at(2));
+            removed.add_tombstone(&number.to_string(), at(2));
         }
         assert!(removed.drop_below(0, 6_000));
         assert_eq!(removed.queue.entry_count(), 30_000);
@@ -237,7 +237,7 @@ mod tests {
             let topic = |number: usize| format!("{number:0width$}");
             let mut room = removed.room(0);
             for topic in (0..).map(topic).take_while(|topic| room.reserve(topic)) {
-                removed.note(&topic, at(2));
+                removed.add_tombstone(&topic, at(2));
             }
             let fitting = STORED_TOMBSTONE_BYTES_MAX / (TOMBSTONE_PREFIX_BYTES + width);
             let count = STORED_TOMBSTONES_MAX.min(fitting) / shards;
@@ -254,10 +254,10 @@ mod tests {
     #[test]
     fn in_a_cluster_they_stay_until_every_member_has_them() {
         let mut removed = Removed::shared();
-        removed.note("first", at(2));
-        removed.note("second", at(3));
+        removed.add_tombstone("first", at(2));
+        removed.add_tombstone("second", at(3));
         let later = at(4 + ON_ITS_WAY_MAX);
-        removed.note("later", later);
+        removed.add_tombstone("later", later);
         let all: Vec<_> = removed.from(0).collect();
         assert_eq!(
             all,
@@ -268,7 +268,7 @@ mod tests {
             ]
         );
         removed.passed = Some(2);
-        removed.note("later", later);
+        removed.add_tombstone("later", later);
         let left: Vec<_> = removed
             .from(0)
             .map(|(number, topic, _)| (number, topic))
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(left, [(1, "second"), (2, "later"), (3, "later")]);
         assert_eq!(removed.from(3).count(), 1);
         for _ in 0..SHARED_MAX {
-            removed.note("more", later);
+            removed.add_tombstone("more", later);
         }
         assert!(
             !removed.is_after("second", at(1)),

@@ -113,7 +113,7 @@ impl Header {
         (self.0 >> 32) as u32
     }
 
-    const fn block(self) -> u8 {
+    const fn block_number(self) -> u8 {
         (self.0 >> 24) as u8 & 0x7F
     }
 
@@ -259,7 +259,7 @@ impl Table {
             match split(slot) {
                 None if step >= homes => break,
                 Some((tag, at)) if (first..=last).contains(&tag) => {
-                    let (streams, _) = self.members(at).streams(self.header(at).block());
+                    let (streams, _) = self.members(at).streams(self.header(at).block_number());
                     if !(streams & among).is_empty() {
                         found.push((tag, self.filter(at)));
                     }
@@ -286,7 +286,7 @@ impl Table {
         let mut slot = self.home(key.tag());
         while let Some((tag, at)) = split(self.slots[slot].load(Ordering::Acquire)) {
             if tag == key.tag() && self.has_filter(at, key.filter) {
-                found(at, self.header(at).block());
+                found(at, self.header(at).block_number());
             }
             slot = self.after(slot);
         }

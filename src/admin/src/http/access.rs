@@ -174,7 +174,7 @@ pub(super) async fn check(
     let origin = access.cors.allowed_origin(request.headers());
     let mut response = match origin {
         Some(_) if request.method() == Method::OPTIONS => Cors::preflight(),
-        _ => pass(&access, &permissions, &sources, request, next).await,
+        _ => check_and_forward(&access, &permissions, &sources, request, next).await,
     };
     access.cors.add_headers(origin, response.headers_mut());
     if response.status() == StatusCode::UNAUTHORIZED {
@@ -185,7 +185,7 @@ pub(super) async fn check(
     response
 }
 
-async fn pass(
+async fn check_and_forward(
     access: &Access,
     permissions: &Permissions,
     sources: &Arc<Sources>,

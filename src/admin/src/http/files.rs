@@ -102,7 +102,7 @@ impl Files {
     }
 
     /// Notes the outcomes of a reload. `is_whole`: it has read every file.
-    pub fn note(&self, outcomes: &[Outcome], is_whole: bool) {
+    pub fn record_reload(&self, outcomes: &[Outcome], is_whole: bool) {
         let mut known = lock(&self.not_applied);
         let item = |one: &Reloaded| (one.what.clone(), one.of.clone());
         let outcomes = Vec::from_iter(outcomes.iter().map(Reloaded::new));

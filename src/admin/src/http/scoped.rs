@@ -67,7 +67,7 @@ pub(crate) fn enter(sources: &Arc<Sources>, name: Option<&str>) -> Result<Arc<So
         .tenants()
         .and_then(|all| all.named(name))
         .ok_or_else(|| no_tenant(name))?;
-    Ok(sources.within(Scope::of(tenant.namespace())))
+    Ok(sources.with_scope(Scope::of(tenant.namespace())))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -84,7 +84,7 @@ impl Sources {
         })
     }
 
-    pub(crate) fn within(&self, scope: Scope) -> Arc<Self> {
+    pub(crate) fn with_scope(&self, scope: Scope) -> Arc<Self> {
         Arc::new(Self {
             node: self.node.clone(),
             scope,

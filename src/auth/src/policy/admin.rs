@@ -162,7 +162,7 @@ impl Policy {
         };
         let client = &*client;
         if let Err(refusal) = self
-            .standing(client, key, proof, Purpose::Login, Refusal::login)
+            .check_not_barred(client, key, proof, Purpose::Login, Refusal::login)
             .await
         {
             return Ok(Explanation::without_rule(false, refusal.cause()));

@@ -29,7 +29,7 @@ impl Policy {
         if let Logins::Token(jwt) = self.file.source.logins()
             && let Some(login) = client.login.filter(|login| login.proof == Proof::Token)
         {
-            self.standing(client, login.key, login.proof, purpose, Refusal::revoked)
+            self.check_not_barred(client, login.key, login.proof, purpose, Refusal::revoked)
                 .await?;
             return self.renew_token(jwt, client, login.key, held);
         }
@@ -70,7 +70,7 @@ impl Policy {
             return Ok(Permissions::default());
         }
         let (client, age) = self
-            .standing(client, key, proof, purpose, Refusal::revoked)
+            .check_not_barred(client, key, proof, purpose, Refusal::revoked)
             .await?;
         match proof {
             Proof::Token => Ok(self.token_permissions(&client, of_token())),
@@ -80,7 +80,7 @@ impl Policy {
 
     /// Checks that neither the list nor the source bars a client whose proof stands. Returns the client under the name that its
     /// rules have, and the age of its account if one was looked up.
-    pub(super) async fn standing<'a>(
+    pub(super) async fn check_not_barred<'a>(
         &self,
         client: &'a Client,
         key: LoginKey,

@@ -364,7 +364,7 @@ impl Terms {
                         "a text, a list of texts, or an object from name to object",
                     )
                 };
-                roles.known(roles.claimed(claims, tenant).map_err(refusal)?)
+                roles.roles_with_rules(roles.claimed(claims, tenant).map_err(refusal)?)
             }
             None => Box::default(),
         };

@@ -28,7 +28,7 @@ impl Tried {
         self.0.is_empty()
     }
 
-    pub(super) fn note(&mut self, message: &Message) {
+    pub(super) fn record_size(&mut self, message: &Message) {
         let bytes = self.0.entry(key(message)).or_insert(usize::MAX);
         *bytes = message.size().min(*bytes);
     }

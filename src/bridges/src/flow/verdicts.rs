@@ -168,7 +168,7 @@ impl Flow {
             passes.has_tried_other =
                 is_other && (passes.has_tried_other || passes.tried.differs(message));
             passes.other_until_ms = 0;
-            passes.tried.note(message);
+            passes.tried.record_size(message);
         }
         true
     }
@@ -184,7 +184,7 @@ impl Flow {
         }
         (entry.step, entry.dup) = (Step::Refused(reason), false);
         verdicts.refused += 1;
-        verdicts.passes.tried.note(&entry.message);
+        verdicts.passes.tried.record_size(&entry.message);
     }
 
     #[inline]
@@ -263,7 +263,7 @@ impl Flow {
             return true;
         }
         if is_suspect {
-            verdicts.passes.tried.note(&entry.message);
+            verdicts.passes.tried.record_size(&entry.message);
             verdicts.passes.other_until_ms = now_ms + BLAME_MS;
             verdicts.passes.end(now_ms);
         }

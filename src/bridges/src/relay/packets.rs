@@ -40,7 +40,7 @@ impl Relay<'_> {
                     };
                     if let Some(id) = publish.packet_id {
                         self.message_id = id.value();
-                        local.window.note(publish.payload.len());
+                        local.window.record_message_size(publish.payload.len());
                     }
                     if let Some(topic) = publish.topic.filter(|_| publish.retain) {
                         self.resync.note_change(topic);

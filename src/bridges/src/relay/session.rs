@@ -251,7 +251,7 @@ impl Relay<'_> {
             if self
                 .remote
                 .as_ref()
-                .is_some_and(|remote| !remote.requests.has(&subject))
+                .is_some_and(|remote| !remote.requests.has_open_request(&subject))
             {
                 self.retries.accepted(&subject);
             }

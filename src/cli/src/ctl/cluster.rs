@@ -75,7 +75,7 @@ pub(super) fn nodes(ctl: &Context, expected: &[String]) -> Result<()> {
         let loads = status::nodes(ctl)?;
         let members = members(ctl, &loads)?;
         let pending = match status::restart_obstacle(&loads) {
-            None if ctl.flags.wait => unready(ctl, &members, expected)?,
+            None if ctl.flags.wait => why_next_may_not_stop(ctl, &members, expected)?,
             obstacle => obstacle,
         };
         Ok(((members, loads), pending))
@@ -85,7 +85,11 @@ pub(super) fn nodes(ctl: &Context, expected: &[String]) -> Result<()> {
 }
 
 /// Why the next node may not stop yet.
-fn unready(ctl: &Context, members: &[Value], expected: &[String]) -> Result<Option<String>> {
+fn why_next_may_not_stop(
+    ctl: &Context,
+    members: &[Value],
+    expected: &[String],
+) -> Result<Option<String>> {
     let has_joined = |name: &String| members.iter().any(|member| member["name"] == *name);
     if let Some(name) = expected.iter().find(|name| !has_joined(name)) {
         return Ok(Some(format!("{name} has not joined")));
@@ -121,7 +125,7 @@ pub(super) fn drain(ctl: &Context, node: &str, undoes: bool) -> Result<()> {
         return ctl.changed(&answer, &format!("{node} sends its clients away"));
     }
     let (began, delay_secs) = (Instant::now(), answer["delay_seconds"].as_f64());
-    ctl.until(|| {
+    ctl.poll_until_done(|| {
         let still_admits = delay_secs.is_some_and(|secs| began.elapsed().as_secs_f64() < secs);
         let loads = status::nodes(ctl)?.into();
         Ok(match find(&loads, "node", node)["clients"].as_u64() {
@@ -161,7 +165,7 @@ pub(super) fn remove(ctl: &Context, node: &str, gives_up_store: bool) -> Result<
         return leave(ctl, node, &path, member["self"] == true);
     }
     // `None`: nothing is lost
-    let loss = ctl.until(|| {
+    let loss = ctl.poll_until_done(|| {
         let state = plain(&find(&ctl.get(MEMBERS_ROUTE)?, "name", node)["state"]);
         if matches!(&*state, "alive" | "suspect") {
             if answers()? {
@@ -226,7 +230,7 @@ fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> Result<(
     if !ctl.flags.wait {
         return ctl.changed(&json!({"leaving": node}), &format!("{node} is leaving"));
     }
-    ctl.until(|| match find(&ctl.get(MEMBERS_ROUTE)?, "name", node) {
+    ctl.poll_until_done(|| match find(&ctl.get(MEMBERS_ROUTE)?, "name", node) {
         Value::Null => Ok(Progress::Done(())),
         member if member["state"] == "dead" => Err(Exit::Failed.because(format!(
             "{node} has stopped, and is still a member; start it with a longer drain-timeout and repeat, or remove it as a dead node"
@@ -245,7 +249,7 @@ fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> Result<(
 pub(super) fn adopt(ctl: &Context, node: &str) -> Result<()> {
     let path = format!("/api/v1/node/{}/adopt", part(node)?);
     let is_adopted = || anyhow::Ok(find(&ctl.get(STORES_ROUTE)?, "node", node)["adopted"] == true);
-    let loss = ctl.until(|| match consequence(ctl, Method::POST, &path) {
+    let loss = ctl.poll_until_done(|| match consequence(ctl, Method::POST, &path) {
         Err(error) if exit::status(&error) == Some(409) && is_adopted()? => {
             Ok(Progress::Done(None))
         }

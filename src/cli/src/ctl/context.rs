@@ -238,7 +238,10 @@ impl Context {
     }
 
     /// Looks until the job is done. With `--wait`, also while no broker answers or it is not ready.
-    pub(super) fn until<T>(&self, mut look: impl FnMut() -> Result<Progress<T>>) -> Result<T> {
+    pub(super) fn poll_until_done<T>(
+        &self,
+        mut look: impl FnMut() -> Result<Progress<T>>,
+    ) -> Result<T> {
         let (began, mut shown) = (Instant::now(), None::<(String, Instant)>);
         let may_pass = |error: &anyhow::Error| {
             let is_distrusted = Unreachable::is_of_certificate(error);
@@ -274,7 +277,7 @@ impl Context {
         &self,
         mut look: impl FnMut() -> Result<(T, Option<String>)>,
     ) -> Result<T> {
-        self.until(|| {
+        self.poll_until_done(|| {
             Ok(match look()? {
                 (_, Some(pending)) if self.flags.wait => Progress::Waiting(pending),
                 (state, _) => Progress::Done(state),

@@ -40,7 +40,7 @@ pub(super) fn target(flags: &Flags, is_login: bool) -> Result<Target> {
 pub(super) fn log_in(ctl: &mut Context, user: &str) -> Result<()> {
     let asks = ctl.flags.token_file.is_none();
     let password = asks.then(ask_password).transpose()?;
-    let token = ctl.until(|| {
+    let token = ctl.poll_until_done(|| {
         if ctl.flags.wait {
             ctl.get("/readyz")?;
         }
@@ -51,7 +51,7 @@ pub(super) fn log_in(ctl: &mut Context, user: &str) -> Result<()> {
     })?;
     ctl.login.token = token.or_else(|| ctl.login.token.take());
     // fails for a token that is unknown, or whose password has to be changed first
-    let checked = ctl.until(|| ctl.get("/api/v1/mqtt/stat/online").map(Progress::Done));
+    let checked = ctl.poll_until_done(|| ctl.get("/api/v1/mqtt/stat/online").map(Progress::Done));
     match (checked, password) {
         (Err(error), Some(old)) if exit::status(&error) == Some(403) => {
             // a login that cannot be saved must not cost the old password

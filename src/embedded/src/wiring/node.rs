@@ -10,7 +10,7 @@ use corqtt_events::Events;
 use corqtt_events::kafka::KafkaSink;
 #[cfg(feature = "full")]
 use corqtt_node::cluster::Cluster;
-use corqtt_node::{networks, nothing, owner};
+use corqtt_node::{networks, nothing_to_restore, owner};
 use corqtt_platform::notify::{Notifier, SERVING};
 use corqtt_platform::random;
 use corqtt_port::claims::{self, LeaseGrant};
@@ -81,7 +81,9 @@ impl<'a> Node<'a> {
             None => (None, Vec::new()),
         };
         // a cluster node's shards must wait for `ToShard::Listen`, and only a shard with a restore channel does
-        restored.resize_with(inboxes.len(), || settings.cluster.is_some().then(nothing));
+        restored.resize_with(inboxes.len(), || {
+            settings.cluster.is_some().then(nothing_to_restore)
+        });
         let node = Self {
             settings,
             edges,

@@ -231,7 +231,7 @@ impl<'a> Watcher<'a> {
         let outcomes = self.reload_changed();
         #[cfg(feature = "full")]
         if let Some(files) = self.broker.files() {
-            files.note(&outcomes, false);
+            files.record_reload(&outcomes, false);
         }
         outcomes.iter().for_each(Outcome::log);
         #[cfg(feature = "full")]

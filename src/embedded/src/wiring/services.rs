@@ -107,7 +107,7 @@ fn replace_damaged_raft(settings: &ExtendedSettings, may_replace: bool) -> anyho
 }
 
 /// What this node must agree on with the others, apart from the files of its auth sources.
-fn compared(settings: &ExtendedSettings) -> Compared {
+fn settings_to_compare(settings: &ExtendedSettings) -> Compared {
     let mut compared = settings.compared.clone();
     // the engines may differ, but a node without a store loses what the others keep
     let has_store = settings.storage.way != StorageWay::Memory;
@@ -224,7 +224,7 @@ impl Node<'_> {
         let peer_requests = proposer
             .as_ref()
             .map(|proposer| quota_rounds::start(proposer, node_state.clone(), self.probes.clone()));
-        let agreement = Agreement::new(compared(settings));
+        let agreement = Agreement::new(settings_to_compare(settings));
         if let Some(cluster) = cluster {
             agreement.set_secrets(&cluster.secrets());
         }

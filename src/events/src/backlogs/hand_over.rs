@@ -85,7 +85,7 @@ impl<'a> HandOver<'a> {
             for backlog in all {
                 let has_failed = lock(&self.causes).contains_key(&backlog.source());
                 if !has_failed && backlog.size().await.bytes > 0 {
-                    giving.push(self.give(backlog));
+                    giving.push(self.hand_over_backlog(backlog));
                 }
             }
             if giving.is_empty() {
@@ -95,7 +95,7 @@ impl<'a> HandOver<'a> {
         }
     }
 
-    async fn give(&self, backlog: &Backlog) {
+    async fn hand_over_backlog(&self, backlog: &Backlog) {
         let (mut given, began) = (BTreeMap::new(), Instant::now());
         self.set_cause(backlog, None);
         loop {

@@ -101,7 +101,7 @@ impl Recorded {
     ///
     /// # Errors
     /// The cluster cannot take the change now.
-    pub async fn dismiss(&self, cluster: &Proposer) -> Result<(), RecordError> {
+    pub async fn forget_loss(&self, cluster: &Proposer) -> Result<(), RecordError> {
         let key = key(self.id);
         let emptied = cluster.set_record(&key, Vec::new(), self.version).await;
         emptied.map(drop)

@@ -64,7 +64,7 @@ impl Reader {
     }
 
     /// Adds about `bytes` of further entries to the current loan, and returns those. `None`: there are none now.
-    pub(crate) async fn more(&self, bytes: usize) -> Option<Loan> {
+    pub(crate) async fn extend_loan(&self, bytes: usize) -> Option<Loan> {
         let (reply, more) = oneshot::channel();
         let (queue, request) = (self.queue, (bytes, reply));
         self.inputs.push(Input::More { queue, request });

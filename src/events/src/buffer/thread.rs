@@ -203,7 +203,7 @@ impl BufferThread {
                 &mut inputs,
                 Some(WRITE_DELAY.saturating_sub(self.seen_at.elapsed())),
             );
-            self.pass(inputs.drain(..));
+            self.process_inputs(inputs.drain(..));
             if self.options.writes != Writes::AtOnce {
                 std::thread::sleep(REST);
             }
@@ -211,7 +211,7 @@ impl BufferThread {
         self.finish();
     }
 
-    fn pass(&mut self, inputs: impl Iterator<Item = Input>) {
+    fn process_inputs(&mut self, inputs: impl Iterator<Item = Input>) {
         let arrived_bytes = inputs.map(|input| self.handle(input)).sum();
         let disk = self.disk.as_ref();
         if disk.is_some_and(|disk| disk.file.is_damaged()) {
@@ -227,7 +227,7 @@ impl BufferThread {
         self.write(self.committed_at.elapsed() >= DELETE_DELAY, is_overdue);
         self.answer_watch();
         self.confirm();
-        self.lend();
+        self.lend_to_readers();
         self.report();
         self.metrics.backlog.arrived(arrived_bytes);
     }
@@ -462,7 +462,7 @@ impl BufferThread {
         }
     }
 
-    fn lend(&mut self) {
+    fn lend_to_readers(&mut self) {
         if self.is_paused {
             return;
         }

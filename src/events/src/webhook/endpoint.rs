@@ -209,7 +209,7 @@ impl From<reqwest::Error> for Failure {
             return Self::Closed;
         }
         let error: &dyn Error = &error.without_url();
-        if let Some(why) = tls::distrust(error) {
+        if let Some(why) = tls::explain_untrusted_certificate(error) {
             return Self::Connection(why);
         }
         let cause = std::iter::successors(Some(error), |&error| error.source()).last();

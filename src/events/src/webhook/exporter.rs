@@ -59,7 +59,7 @@ impl Exporter for HttpExporter<'_> {
         self.add(loan, &mut left);
         loop {
             let (accepted, was_stopping) = (self.courier.accepted(), self.reader.is_stopping());
-            self.pass(loan, &mut left).await;
+            self.try_groups(loan, &mut left).await;
             self.move_to_waiting(&mut left, lent_bytes >= GROWN_LOAN_BYTES)
                 .await;
             self.courier
@@ -77,7 +77,7 @@ impl Exporter for HttpExporter<'_> {
             if (left.iter().any(|group| persists(group).is_some())
                 || fruitless_passes > 1 && self.is_shared() && are_few_tenants(&left))
                 && let Some(room @ 1..) = GROWN_LOAN_BYTES.checked_sub(lent_bytes)
-                && let Some(more) = self.reader.more(room).await
+                && let Some(more) = self.reader.extend_loan(room).await
             {
                 lent_bytes += more.bytes();
                 self.add(&more, &mut left);
@@ -139,7 +139,7 @@ impl HttpExporter<'_> {
     }
 
     /// Tries the groups, those with the fewest failures first. A receiver that takes nothing gets only some.
-    async fn pass(&self, loan: &Loan, left: &mut Vec<Group>) {
+    async fn try_groups(&self, loan: &Loan, left: &mut Vec<Group>) {
         let concurrency = self.courier.endpoint().settings().concurrency;
         let (accepted, failed) = (self.courier.accepted(), &Cell::new(0));
         left.sort_by_key(Group::failures);
@@ -167,7 +167,8 @@ impl HttpExporter<'_> {
 
     /// Whether a client's events go to [`Waiting`] untried. A pass waits for each request, so one that hangs holds up all.
     fn is_aside(&self, client_id: &str) -> bool {
-        self.waiting.has(client_id) || self.waiting.is_tenant_hanging(client_id) && self.is_shared()
+        self.waiting.contains(client_id)
+            || self.waiting.is_tenant_hanging(client_id) && self.is_shared()
     }
 
     fn is_shared(&self) -> bool {
@@ -205,7 +206,9 @@ impl HttpExporter<'_> {
 fn take_turns(groups: &mut [Group]) {
     let mut counts = HashMap::<String, u32>::default();
     groups.sort_by_cached_key(|group| {
-        let count = counts.entry(group.party().to_owned()).or_default();
+        let count = counts
+            .entry(group.tenant_or_client().to_owned())
+            .or_default();
         *count += 1;
         *count
     });
@@ -213,7 +216,7 @@ fn take_turns(groups: &mut [Group]) {
 
 /// Whether the groups are of so few tenants that their trouble need not be the receiver's.
 fn are_few_tenants(groups: &[Group]) -> bool {
-    HashSet::from_iter(groups.iter().map(Group::party)).len() <= FEW_CLIENTS
+    HashSet::from_iter(groups.iter().map(Group::tenant_or_client)).len() <= FEW_CLIENTS
 }
 
 /// The group's failures, if they repeat and may be due to its events.

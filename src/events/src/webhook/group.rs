@@ -71,7 +71,7 @@ pub(super) struct Group {
 
 impl Group {
     /// The namespace of its first event's client, or else that client's id: whose trouble its failures may be.
-    pub(super) fn party(&self) -> &str {
+    pub(super) fn tenant_or_client(&self) -> &str {
         let client_id = self.items.front().map_or("", |item| &item.client_id);
         namespace::split_id(client_id).0.unwrap_or(client_id)
     }

@@ -94,8 +94,8 @@ impl Waiting {
         self.lists.bytes()
     }
 
-    pub(super) fn has(&self, client_id: &str) -> bool {
-        self.lists.has(client_id)
+    pub(super) fn contains(&self, client_id: &str) -> bool {
+        self.lists.contains(client_id)
     }
 
     /// Whether requests time out for a client of this one's tenant.
@@ -127,9 +127,11 @@ impl Waiting {
         let failures = groups
             .iter()
             .filter_map(|group| Some((&*group.items[0].client_id, group.failing.as_ref()?)));
-        lock(&self.progress)
-            .hanging
-            .extend(failures.filter_map(hanging).filter(|_| is_added));
+        lock(&self.progress).hanging.extend(
+            failures
+                .filter_map(timed_out_namespace)
+                .filter(|_| is_added),
+        );
         self.added.notify_one();
         is_added
     }
@@ -168,7 +170,7 @@ impl Waiting {
                 .for_each_concurrent(CLIENTS_AT_ONCE, |client_id| async move {
                     let earlier = failing.borrow_mut().remove(&client_id);
                     let still = self.send(courier, &client_id, earlier).await;
-                    if still.is_some() || !self.has(&client_id) {
+                    if still.is_some() || !self.contains(&client_id) {
                         lock(&self.progress).recovered.remove(&client_id);
                     }
                     failing
@@ -177,7 +179,7 @@ impl Waiting {
                 })
                 .await;
             lock(&self.progress).hanging = (failing.borrow().iter())
-                .filter_map(|(client_id, failing)| hanging((client_id, failing)))
+                .filter_map(|(client_id, failing)| timed_out_namespace((client_id, failing)))
                 .collect();
             if self.failing_clients() == 0 {
                 lock(&self.progress).failing_since = None;
@@ -264,7 +266,7 @@ impl Waiting {
 }
 
 /// The namespace of a tenant's client whose request has timed out.
-fn hanging((client_id, failing): (&str, &Failing)) -> Option<String> {
+fn timed_out_namespace((client_id, failing): (&str, &Failing)) -> Option<String> {
     let own = namespace::split_id(client_id).0?;
     matches!(failing.last, Failure::Timeout).then(|| own.to_owned())
 }

@@ -240,7 +240,7 @@ impl Cluster {
         if let Some(cpu) = cpu {
             proposer.spawn(async move { pin(cpu) });
         }
-        let hand_overs = attend(&member, &proposer, mailboxes, shards);
+        let hand_overs = spawn_mailbox_tasks(&member, &proposer, mailboxes, shards);
         Ok(Self {
             core,
             hand_overs,
@@ -313,14 +313,14 @@ impl Cluster {
     /// Hands this node's sessions and outboxes over to other nodes. Returns false if that did not finish in time.
     pub fn give_all(&self, within: Duration) -> bool {
         let hand_overs = self.hand_overs.clone();
-        self.give(within, async move { hand_overs.give_all().await })
+        self.run_within(within, async move { hand_overs.give_all().await })
             .is_some()
     }
 
     /// Hands the sessions of connected clients over to other nodes, where possible. Returns false if time ran out.
     pub fn give_connected(&self, within: Duration) -> bool {
         let hand_overs = self.hand_overs.clone();
-        self.give(within, async move { hand_overs.give_connected().await })
+        self.run_within(within, async move { hand_overs.give_connected().await })
             .is_some()
     }
 
@@ -339,7 +339,7 @@ impl Cluster {
         let _ = file.refresh();
         let left = || deadline.saturating_duration_since(Instant::now());
         let hand_overs = self.hand_overs.clone();
-        let is_empty = self.give(left() * 3 / 4, async move { hand_overs.vacate().await });
+        let is_empty = self.run_within(left() * 3 / 4, async move { hand_overs.vacate().await });
         if is_empty.is_none() {
             log::warn!(
                 "not all sessions and messages were handed over in time: the rest stay in this node's store; raise drain-timeout before you scale it away"
@@ -353,7 +353,7 @@ impl Cluster {
     pub fn hand_replicas_on(&self, within: Duration) {
         let proposer = self.proposer();
         if self
-            .give(within, async move { proposer.hand_replicas_on().await })
+            .run_within(within, async move { proposer.hand_replicas_on().await })
             .is_none()
         {
             log::warn!(
@@ -363,7 +363,7 @@ impl Cluster {
     }
 
     /// Runs `giving` on the cluster thread and waits for it. Cancels it and returns `None` after `within`.
-    fn give<T: Send + 'static>(
+    fn run_within<T: Send + 'static>(
         &self,
         within: Duration,
         giving: impl Future<Output = T> + Send + 'static,
@@ -422,7 +422,7 @@ pub fn member(
 }
 
 /// Spawns the tasks that pass the shards' messages to `member` on the cluster thread. `shards` is the number of shards.
-pub fn attend(
+pub fn spawn_mailbox_tasks(
     member: &Arc<Member>,
     proposer: &Proposer,
     mailboxes: ClusterMailboxes,
@@ -432,19 +432,19 @@ pub fn attend(
     let (reply_to, replies) = mailboxes.page_replies;
     hand_overs.move_in_pages(mailboxes.pagers, reply_to);
     let asker = hand_overs.clone();
-    proposer.spawn(each(replies, move |(ticket, reply)| {
+    proposer.spawn(for_each_message(replies, move |(ticket, reply)| {
         asker.handle_move_reply(ticket, reply)
     }));
     for (stream, receiver) in (shards as u8..).zip(mailboxes.receivers) {
         let (member, stream) = (member.clone(), ShardId(stream));
-        proposer.spawn(each(receiver, move |message| match message {
+        proposer.spawn(for_each_message(receiver, move |message| match message {
             ToShard::Batch(batch) => member.handle_batch(stream, &batch),
             ToShard::Mark(ack) => member.handle_ack(stream, &ack),
             other => log::error!(lane = stream.0; "unexpected message in the mailbox to a peer: {other:?}"),
         }));
     }
     let member = member.clone();
-    proposer.spawn(each(mailboxes.requests, move |request| {
+    proposer.spawn(for_each_message(mailboxes.requests, move |request| {
         member.handle_request(request)
     }));
     hand_overs
@@ -526,7 +526,7 @@ fn pin(cpu: usize) {
 }
 
 /// Calls `handle` for each message of a mailbox, on the runtime that this is spawned on.
-async fn each<T>(receiver: Receiver<T>, handle: impl FnMut(T)) {
+async fn for_each_message<T>(receiver: Receiver<T>, handle: impl FnMut(T)) {
     if let Err(error) = polled::each(receiver, handle).await {
         panic!("the cluster's thread cannot wait for the shards: {error}");
     }

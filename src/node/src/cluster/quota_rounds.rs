@@ -127,7 +127,7 @@ async fn ask_each(cluster: &Proposer, peers: &[NodeId], request: &Request) -> Ve
 }
 
 /// `None` if the peer's release has no tenants.
-fn holdings(response: &[u8]) -> Option<Vec<Holding>> {
+fn decode_holdings(response: &[u8]) -> Option<Vec<Holding>> {
     let answer: Result<_, IgnoredAny> = serde_json::from_slice(response).ok()?;
     answer.ok()
 }
@@ -213,7 +213,11 @@ async fn negotiate(cluster: &Proposer, mut rounds: Vec<Round>) -> (bool, Vec<Arc
         let request = Request::Quotas(cluster.me().0.get(), rounds.iter().map(claim).collect());
         let asked_at = Instant::now();
         let responses = ask_each(cluster, &peers, &request).await;
-        let answers = Vec::from_iter(responses.iter().filter_map(|response| holdings(response)));
+        let answers = Vec::from_iter(
+            responses
+                .iter()
+                .filter_map(|response| decode_holdings(response)),
+        );
         is_partial |= answers.len() < peers.len();
         let mut positions = 0..;
         rounds.retain(|round| {
@@ -254,9 +258,12 @@ mod tests {
             assert_eq!(answer(me, &Tenants::default(), request), wanted.as_bytes());
         }
         assert_eq!(
-            holdings(cases[0].1.as_bytes()),
+            decode_holdings(cases[0].1.as_bytes()),
             Some(vec![Holding::default()])
         );
-        assert_eq!(holdings(br#"{"Err":{"status":null,"why":"old"}}"#), None);
+        assert_eq!(
+            decode_holdings(br#"{"Err":{"status":null,"why":"old"}}"#),
+            None
+        );
     }
 }

@@ -164,7 +164,7 @@ impl Builder<'_> {
             return Some(ip);
         };
         let text = format!("{origin}: {name} is {ip} on this machine, so {found} is used instead");
-        self.note(log::Level::Info, text);
+        self.add_notice(log::Level::Info, text);
         for seed in seeds.iter_mut().filter(|seed| seed.host == written.host) {
             seed.host = Host::Ip(found);
         }

@@ -196,7 +196,7 @@ impl Builder<'_> {
         let text = format!(
             "{cause}, so the {flag} listener is open to this machine only; --{flag}=:{port} opens {what} to all"
         );
-        self.note(log::Level::Info, text);
+        self.add_notice(log::Level::Info, text);
         Address::loopback(port)
     }
 

@@ -49,7 +49,7 @@ impl Builder<'_> {
             storage.way = StorageWay::Redis;
             let origin = &named.origin;
             let text = format!("{origin} selects the redis store, since storage-way is not named");
-            self.note(log::Level::Info, text);
+            self.add_notice(log::Level::Info, text);
         } else if values.named("storage-way").is_none() && storage.path.join(REDB_FILE).exists() {
             // redb was the default of earlier releases, and their stores must still open
             storage.way = StorageWay::Redb;

@@ -127,7 +127,7 @@ impl Shared {
             self.is_running.store(true, Ordering::Relaxed);
             let (began, before) = (Instant::now(), self.read_bytes.load(Ordering::Relaxed));
             let mut scan = Scan::throttled(BYTES_PER_SECOND, self.read_bytes.clone());
-            let passed = self.pass(&mut scan);
+            let passed = self.verify_everything(&mut scan);
             #[cfg(feature = "full")]
             let passed = passed.and_then(|()| self.verify_raft());
             pause = match passed {
@@ -155,7 +155,7 @@ impl Shared {
         }
     }
 
-    fn pass(&self, scan: &mut Scan) -> io::Result<()> {
+    fn verify_everything(&self, scan: &mut Scan) -> io::Result<()> {
         #[cfg(feature = "full")]
         self.own.verify(self.replication().as_deref(), scan)?;
         #[cfg(not(feature = "full"))]

@@ -82,14 +82,18 @@ struct Shared {
 }
 
 impl Shared {
-    fn set(&self, keyspaces: &[Keyspace]) {
+    fn replace_keyspaces(&self, keyspaces: &[Keyspace]) {
         *write_lock(&self.keyspaces) = keyspaces.to_vec();
     }
 
-    fn with<T>(&self, table: Table, read: impl FnOnce(&Keyspace) -> Result<T>) -> Result<T> {
+    fn with_keyspace<T>(
+        &self,
+        table: Table,
+        read: impl FnOnce(&Keyspace) -> Result<T>,
+    ) -> Result<T> {
         let keyspaces = read_lock(&self.keyspaces);
         let keyspace = keyspaces.get(table as usize).ok_or_else(closed)?;
-        noted(&self.flag, keyspace, read(keyspace))
+        flag_damage(&self.flag, keyspace, read(keyspace))
     }
 
     fn skips(&self, error: &fjall::Error) -> bool {
@@ -113,7 +117,7 @@ impl Shared {
 }
 
 /// Names the keyspace in an outcome that is damage, since fjall names no file, and sets the flag.
-fn noted<T>(flag: &DamageFlag, keyspace: &Keyspace, outcome: Result<T>) -> Result<T> {
+fn flag_damage<T>(flag: &DamageFlag, keyspace: &Keyspace, outcome: Result<T>) -> Result<T> {
     let named = outcome.map_err(|error| match error {
         EngineError::Damaged(how) => damaged(keyspace.path(), &how).into(),
         error => error,
@@ -123,7 +127,7 @@ fn noted<T>(flag: &DamageFlag, keyspace: &Keyspace, outcome: Result<T>) -> Resul
 
 impl Reader for Shared {
     fn scan_from(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
-        self.with(table, |keyspace| {
+        self.with_keyspace(table, |keyspace| {
             scan(keyspace, Bound::Included(from), each)
         })
     }
@@ -134,7 +138,7 @@ impl Rows for Shared {
         if key.len() > KEY_BYTES_MAX {
             return Ok(None);
         }
-        self.with(table, |keyspace| match keyspace.get(key) {
+        self.with_keyspace(table, |keyspace| match keyspace.get(key) {
             Err(error) if table == Table::Bodies && self.skips(&error) => {
                 // this fails if more than the blob is damaged
                 Ok(keyspace.contains_key(key)?.then(Vec::new))
@@ -144,7 +148,7 @@ impl Rows for Shared {
     }
 
     fn spans(&self, table: Table, spans: &[Span]) -> Result<Vec<SpanRows>> {
-        self.with(table, |keyspace| {
+        self.with_keyspace(table, |keyspace| {
             let rows = |span: &Span| {
                 span.collect(|each| {
                     self.scan(
@@ -322,7 +326,7 @@ impl Fjall {
             skips_damage: Arc::default(),
             flag: flag.clone(),
         };
-        shared.set(&open.keyspaces);
+        shared.replace_keyspaces(&open.keyspaces);
         Ok(Self {
             directory: directory.to_owned(),
             open: Some(open),
@@ -429,7 +433,7 @@ impl Fjall {
 
     fn close_database(&mut self) {
         self.revoker.revoke();
-        self.shared.set(&[]);
+        self.shared.replace_keyspaces(&[]);
         self.open = None;
     }
 
@@ -560,7 +564,8 @@ impl Engine for Fjall {
                 ..self.budget.into()
             };
             let open = note_damage(&self.shared.flag, open(&self.directory, options))?;
-            self.shared.set(&self.open.insert(open).keyspaces);
+            self.shared
+                .replace_keyspaces(&self.open.insert(open).keyspaces);
             self.reclaimer.forget_progress();
             (self.checks, self.unmeasured_bytes) = (false, MEASURED_EVERY_BYTES);
         }
@@ -659,7 +664,7 @@ impl Engine for Fjall {
             _ => Bound::Included(from),
         };
         let keyspace = &self.opened()?.keyspaces[table as usize];
-        noted(&self.shared.flag, keyspace, scan(keyspace, start, each))
+        flag_damage(&self.shared.flag, keyspace, scan(keyspace, start, each))
     }
 
     /// Uses fjall's bounded prefix scan. An unbounded scan would step over all deleted rows after the prefix's last row.
@@ -668,7 +673,7 @@ impl Engine for Fjall {
             return Ok(());
         }
         let keyspace = &self.opened()?.keyspaces[table as usize];
-        noted(
+        flag_damage(
             &self.shared.flag,
             keyspace,
             read(keyspace.prefix(prefix), each),
@@ -679,7 +684,7 @@ impl Engine for Fjall {
         let keyspace = self.opened()?.keyspaces[table as usize].clone();
         let flag = self.shared.flag.clone();
         Ok(Some(Box::new(move |each| {
-            noted(&flag, &keyspace, scan(&keyspace, Bound::Unbounded, each))
+            flag_damage(&flag, &keyspace, scan(&keyspace, Bound::Unbounded, each))
         })))
     }
 
@@ -695,7 +700,7 @@ impl Engine for Fjall {
                 let row = row
                     .into_inner()
                     .map_err(|error| fjall::Error::from(error).into());
-                let (key, value) = noted(&flag, &keyspace, row)?;
+                let (key, value) = flag_damage(&flag, &keyspace, row)?;
                 Ok((table, key.to_vec(), value.to_vec()))
             })
         });

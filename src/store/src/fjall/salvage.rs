@@ -139,7 +139,7 @@ impl Reading {
             let file = File::open(&path)
                 .inspect_err(|_| self.has_lost = true)
                 .ok()?;
-            match self.block(&file, &mut offset) {
+            match self.read_block(&file, &mut offset) {
                 Some(block) if block.header.block_type != BlockType::Data => return None,
                 Some(block) => {
                     let block = DataBlock::new(block);
@@ -153,7 +153,7 @@ impl Reading {
     }
 
     /// Reads the block at `offset`, and moves that to the next block, or to `u64::MAX` if there is none.
-    fn block(&mut self, file: &File, offset: &mut u64) -> Option<Block> {
+    fn read_block(&mut self, file: &File, offset: &mut u64) -> Option<Block> {
         let (start, mut bytes) = (*offset, vec![0; HEADER_BYTES]);
         let decode = |mut bytes: &[u8]| Header::decode_from(&mut bytes).ok();
         let is_read = file.read_exact_at(&mut bytes, start).is_ok()

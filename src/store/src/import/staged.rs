@@ -16,7 +16,7 @@ use corqtt_topics::ShardId;
 
 use crate::backup::StoreInfo;
 use crate::budget::Budget;
-use crate::engine::{Engine, Reader, Table, try_each, within};
+use crate::engine::{Engine, Reader, Table, try_each, while_prefix};
 use crate::fjall::Fjall;
 use crate::orphan::AdoptedStore;
 use crate::{FORMAT, STARTS, check, paging, row_list, rows, stored_number};
@@ -117,7 +117,7 @@ impl Staged {
         try_each(
             |each| {
                 self.reader
-                    .scan_from(table, prefix, &mut within(prefix, each))
+                    .scan_from(table, prefix, &mut while_prefix(prefix, each))
             },
             each,
         )

@@ -21,7 +21,7 @@ pub(super) struct RecentRemovals {
 }
 
 impl RecentRemovals {
-    pub(super) fn note(&mut self, topic: u64, stamp: Stamp) {
+    pub(super) fn record_removal(&mut self, topic: u64, stamp: Stamp) {
         if self.newer.len() >= GENERATION_TOPICS {
             self.begin_generation();
         }
@@ -54,7 +54,7 @@ mod tests {
     fn a_removal_stays_for_a_whole_generation_and_then_takes_no_memory() {
         let (mut removals, stamp) = (RecentRemovals::default(), Stamp::default());
         (1..GENERATION_SECONDS).for_each(|_| removals.count_second());
-        removals.note(7, stamp);
+        removals.record_removal(7, stamp);
         (0..GENERATION_SECONDS).for_each(|_| removals.count_second());
         assert_eq!(removals.last(7), Some(stamp));
         removals.count_second();

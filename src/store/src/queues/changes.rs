@@ -10,8 +10,8 @@ use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::paging::{QueueName, QueueOp};
 use corqtt_session::Delivery;
 
-use super::counted;
 use super::format::{DiscardedRow, Flight, QueueRecord, Rest, name_key};
+use super::share_of_totals;
 use crate::engine::{Engine, Result, Table};
 use crate::rows::decode;
 
@@ -86,7 +86,7 @@ impl QueueChanges {
     fn read(&mut self, engine: &dyn Engine, key: &[u8]) -> Result<usize> {
         let row = engine.get(Table::Queues, key)?;
         let record: Option<QueueRecord> = row.map(|row| decode(&row)).transpose()?;
-        let stored = record.as_ref().map(|record| counted(key, record));
+        let stored = record.as_ref().map(|record| share_of_totals(key, record));
         let record = record.unwrap_or_default();
         self.by_key.insert(key.into(), self.slots.len());
         self.slots.push(Slot {

@@ -58,7 +58,7 @@ impl QueueTotals {
             ..Self::default()
         };
         read_all(engine, Table::Queues, &[], |key, value| {
-            let (messages, bytes) = counted(key, &decode(value)?);
+            let (messages, bytes) = share_of_totals(key, &decode(value)?);
             totals.messages += messages;
             totals.entry_bytes += bytes;
             Result::Ok(())
@@ -77,7 +77,7 @@ impl QueueTotals {
 }
 
 /// The messages and entry bytes that the queue with this key adds to the totals.
-fn counted(key: &[u8], record: &QueueRecord) -> (u64, u64) {
+fn share_of_totals(key: &[u8], record: &QueueRecord) -> (u64, u64) {
     if format::is_outbox(key) {
         (0, 0)
     } else {

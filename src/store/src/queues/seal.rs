@@ -16,7 +16,7 @@ use super::format::{
     BODY_OVERHEAD_BYTES, DiscardedRow, Entry, MessageItem, ReferenceRow, chunk_key, entries, span,
     split_chunk_key,
 };
-use super::{Allowance, Arrivals, BODY_BYTES, Growth, LAST_QUEUE_ID, QueueTotals, counted};
+use super::{Allowance, Arrivals, BODY_BYTES, Growth, LAST_QUEUE_ID, QueueTotals, share_of_totals};
 use crate::engine::{Engine, ROW_BYTES, Result, Span, Table, continue_if};
 use crate::peers;
 use crate::rows::{self, MessageRow, decode, encode, encode_into, encode_sized};
@@ -128,7 +128,7 @@ impl QueueChanges {
                 if let Some(flights) = queue.flights.take() {
                     record.set_flights(flights.into_iter());
                 }
-                let (messages, bytes) = counted(&slot.key, record);
+                let (messages, bytes) = share_of_totals(&slot.key, record);
                 sealing.totals.messages += messages;
                 sealing.totals.entry_bytes += bytes;
                 (sealing.write)(Table::Queues, &slot.key, Some(encode(record)));

@@ -94,7 +94,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn with<T>(&self, work: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
+    fn with_database<T>(&self, work: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
         let closed =
             || EngineError::Broken("the database was not reopened after an error".to_owned());
         let database = read_lock(&self.database);
@@ -107,7 +107,7 @@ impl Shared {
     }
 
     fn read<T>(&self, table: Table, read: impl FnOnce(&ReadTable) -> Result<T>) -> Result<T> {
-        self.with(|database| {
+        self.with_database(|database| {
             let attempt = || read(&database.begin_read()?.open_table(definition(table))?);
             attempt().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
         })
@@ -303,7 +303,9 @@ impl Redb {
         if let Some(tables) = self.reader.get() {
             return Ok(tables);
         }
-        let transaction = self.shared.with(|database| Ok(database.begin_read()?))?;
+        let transaction = self
+            .shared
+            .with_database(|database| Ok(database.begin_read()?))?;
         let mut tables = Vec::with_capacity(Table::ALL.len());
         for table in Table::ALL {
             tables.push(transaction.open_table(definition(table))?);
@@ -358,7 +360,7 @@ impl Engine for Redb {
         if self.shared.has_failed.swap(false, Ordering::Relaxed) {
             self.close_database();
         }
-        let was_closed = self.shared.with(|_| Ok(())).is_err();
+        let was_closed = self.shared.with_database(|_| Ok(())).is_err();
         if was_closed {
             self.flag.check()?;
             if !self.path().exists() {
@@ -392,7 +394,9 @@ impl Engine for Redb {
         self.reader.take();
         let mut idleness = self.idleness;
         let rows = &mut rows.inspect(|row| idleness.count(*row));
-        let written = self.shared.with(|database| self.write(database, rows));
+        let written = self
+            .shared
+            .with_database(|database| self.write(database, rows));
         self.idleness = idleness;
         if let Err(EngineError::Full(_)) = written {
             // the file had to grow, so what seemed free in it is not, and must not stand in for the reserve
@@ -416,7 +420,9 @@ impl Engine for Redb {
     }
 
     fn walk(&self, table: Table) -> Result<Option<Walk>> {
-        let transaction = self.shared.with(|database| Ok(database.begin_read()?))?;
+        let transaction = self
+            .shared
+            .with_database(|database| Ok(database.begin_read()?))?;
         let table = transaction.open_table(definition(table))?;
         Ok(Some(Box::new(move |each| scan(&table, &[], each))))
     }

@@ -44,7 +44,7 @@ use corqtt_settings::RedisSettings;
 use super::budget::Budget;
 use super::engine::{
     Each, Engine, EngineError, ROW_BYTES, Reader, Result, Row, Rows, Snapshot, Span, SpanRows,
-    Table, key_after, within,
+    Table, key_after, while_prefix,
 };
 use super::reserve::RESERVE_BYTES;
 
@@ -708,7 +708,7 @@ impl Engine for Redis {
             .get(&(table, prefix.to_vec()))
             .cloned();
         let Some(rows) = fetched else {
-            return self.scan(table, prefix, &mut within(prefix, each));
+            return self.scan(table, prefix, &mut while_prefix(prefix, each));
         };
         let _ = rows.iter().try_for_each(|(key, value)| each(key, value));
         Ok(())

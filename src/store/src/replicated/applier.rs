@@ -58,7 +58,7 @@ impl Applier {
         })
     }
 
-    pub(super) const fn own(&self) -> Option<u64> {
+    pub(super) const fn own_replica(&self) -> Option<u64> {
         self.own
     }
 
@@ -140,7 +140,7 @@ impl Applier {
     }
 
     /// Applies the next entries up to `upto`, as many as are read at a time. Only the last change of each row is written.
-    pub(super) fn step(&mut self, log: &ReplicaLog, upto: u64) -> Result<()> {
+    pub(super) fn apply_next_entries(&mut self, log: &ReplicaLog, upto: u64) -> Result<()> {
         if self.is_behind() {
             self.engine.ready()?;
         }
@@ -180,7 +180,7 @@ impl Applier {
     /// Applies all entries up to `upto`, and syncs.
     pub(super) fn catch_up(&mut self, log: &ReplicaLog, upto: u64) -> Result<()> {
         while self.applied < upto || self.is_behind() {
-            self.step(log, upto)?;
+            self.apply_next_entries(log, upto)?;
         }
         self.checkpoint(&[], self.own, self.applied)
     }

@@ -128,7 +128,7 @@ impl ReplicaEngine for Follower {
         let Some(applier) = home.as_mut().filter(|_| self.flag.reason().is_none()) else {
             return Ok(upto);
         };
-        let stepped = applier.step(log, upto);
+        let stepped = applier.apply_next_entries(log, upto);
         match stepped.and_then(|()| applier.release_log(log)) {
             Err(_) if self.flag.reason().is_some() => return Ok(upto),
             stepped => stepped?,

@@ -113,7 +113,7 @@ impl Drop for Logged {
             (User::Adopter(home), applier) => *lock(home) = applier,
             // without this checkpoint the next start applies the end of the log again
             (_, Some(mut applier)) if self.writer.is_some() => {
-                drop(applier.checkpoint(&[], applier.own(), applier.applied()))
+                drop(applier.checkpoint(&[], applier.own_replica(), applier.applied()))
             }
             _ => {}
         }
@@ -182,7 +182,7 @@ impl Engine for Logged {
         let Some(writer) = self.writer.as_mut().filter(|_| !skips_log) else {
             // a checkpoint, so that no start applies an older entry over these rows
             let applier = self.applier();
-            return applier.checkpoint(&rows, applier.own(), applier.applied());
+            return applier.checkpoint(&rows, applier.own_replica(), applier.applied());
         };
         let entry = match self.serves {
             true => writer.propose(row_list::encode(&rows))?,

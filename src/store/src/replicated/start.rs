@@ -82,7 +82,7 @@ pub(crate) fn open(
     record: &Arc<Record>,
 ) -> anyhow::Result<OwnStore> {
     let (mut applier, mut writer) = (Applier::new(engine)?, None);
-    let own = applier.own();
+    let own = applier.own_replica();
     if let Some(id) = own {
         match own_log(&mut applier, &location.storage.path, id) {
             Ok(log) => writer = may_replicate.then(|| LogWriter::new(id, log)),
@@ -128,7 +128,7 @@ pub(crate) fn apply_tail(
     path: &Path,
 ) -> anyhow::Result<(Box<dyn Engine>, Option<String>)> {
     let mut applier = Applier::new(engine)?;
-    let applied = match applier.own() {
+    let applied = match applier.own_replica() {
         Some(id) => own_log(&mut applier, path, id).map(drop),
         None if ReplicaLog::exists(path) && applier.applied() > 0 => detach(&mut applier, path),
         None => Ok(()),

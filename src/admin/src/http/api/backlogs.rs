@@ -88,7 +88,7 @@ pub(super) async fn dismiss(
         )));
     }
     for loss in losses {
-        let dismissed = loss.dismiss(cluster).await;
+        let dismissed = loss.forget_loss(cluster).await;
         dismissed.map_err(|error| {
             Failure::unavailable("the cluster did not agree", error.to_string())
         })?;

@@ -138,7 +138,7 @@ async fn refused_logins(sources: &Arc<Sources>) -> Vec<(String, Affected)> {
     let Some((admin, own)) = sources.auth_admin.as_ref().zip(sources.scope.tenant()) else {
         return Vec::new();
     };
-    let unscoped = sources.within(Scope::default());
+    let unscoped = sources.with_scope(Scope::default());
     let mut refused = Vec::new();
     for (node, mut part) in CAUSES.gather(&unscoped, &()).await.answers {
         let tally = part.tallies.remove(Cause::LoginRefused.explanation().name);

@@ -130,7 +130,7 @@ async fn refused_logins(sources: &Arc<Sources>, id: &str) -> Vec<Disconnect> {
     let Some(admin) = &sources.auth_admin else {
         return Vec::new();
     };
-    let unscoped = sources.within(Scope::default());
+    let unscoped = sources.with_scope(Scope::default());
     let mut outside = EVIDENCE.gather(&unscoped, &id.to_owned()).await;
     let all = outside.values().flat_map(|part| part.disconnects);
     let (mut is_meant, mut found) = (BTreeMap::new(), Vec::new());

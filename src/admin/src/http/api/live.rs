@@ -153,6 +153,6 @@ struct LiveMessage<'a> {
 impl Drop for Tap {
     fn drop(&mut self) {
         let probe = Probe::CloseTap(self.id);
-        self.sources.shards.tell(self.shard, probe);
+        self.sources.shards.send_without_answer(self.shard, probe);
     }
 }

@@ -336,7 +336,7 @@ pub(crate) async fn serve(
     {
         let answer = decode(&request).and_then(|(scope, (name, args))| {
             let request = known.iter().find(|request| request.name() == name)?;
-            Some(request.serve(sources.within(scope), args))
+            Some(request.serve(sources.with_scope(scope), args))
         });
         tokio::spawn(async move {
             let result = match answer {

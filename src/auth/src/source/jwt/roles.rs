@@ -102,7 +102,7 @@ impl Roles {
     }
 
     /// Those of a token's roles that have rules, sorted. The others would only keep equal clients from sharing their rules.
-    pub(super) fn known(&self, mut names: Vec<String>) -> Box<[String]> {
+    pub(super) fn roles_with_rules(&self, mut names: Vec<String>) -> Box<[String]> {
         names.retain(|name| self.rules.contains_key(name));
         names.sort_unstable();
         names.dedup();

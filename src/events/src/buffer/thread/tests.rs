@@ -94,7 +94,7 @@ impl Rig {
     }
 
     fn input(&mut self, input: Input) {
-        self.buffer.pass([input].into_iter());
+        self.buffer.process_inputs([input].into_iter());
     }
 
     fn loan(&mut self, queue: usize) -> Option<Loan> {
@@ -247,7 +247,7 @@ fn entries_that_wait_go_to_disk_soon_and_are_delivered_only_with_the_end_of_thei
         assert!(rig.loan(0).is_some());
         for _ in 0..2 {
             rig.buffer.seen_at -= WRITE_DELAY;
-            rig.buffer.pass(std::iter::empty());
+            rig.buffer.process_inputs(std::iter::empty());
         }
         assert_eq!(rig.buffer.sum(Queue::disk_bytes), 3 * ENTRY_BYTES);
         assert_eq!(done.try_recv().is_ok(), progress == Progress::Durable);

@@ -42,7 +42,7 @@ async fn find(sources: &Sources, mut window: Window) -> Result<Found<Filter>, Fa
         let step = scan(sources, from, &window, &hidden).await?;
         window.advance(step.matched);
         found.total += step.matched;
-        found.items.extend(counted(sources, step.rows).await?);
+        found.items.extend(with_counts(sources, step.rows).await?);
         cursor = step.next;
     }
     Ok(found)
@@ -52,7 +52,7 @@ pub(crate) async fn next(sources: &Sources, from: u64) -> Result<Slice<Filter, u
     let all = Window::first(u64::MAX, "");
     let mut step = scan(sources, from, &all, &Arc::default()).await?;
     step.rows.sort_unstable();
-    let mut items = counted(sources, step.rows).await?;
+    let mut items = with_counts(sources, step.rows).await?;
     // The last subscriber may have left between the two requests, and a group may have only a backlog.
     items.retain(|item| item.count > 0);
     Ok(Slice {
@@ -82,7 +82,7 @@ async fn scan(
     Ok(sources.shards.ask(0, probe).await?)
 }
 
-async fn counted(sources: &Sources, filters: Vec<Box<str>>) -> Result<Vec<Filter>, Failure> {
+async fn with_counts(sources: &Sources, filters: Vec<Box<str>>) -> Result<Vec<Filter>, Failure> {
     if filters.is_empty() {
         return Ok(Vec::new());
     }

@@ -88,7 +88,7 @@ pub(crate) async fn write(
     loop {
         let (paths, subscribers) = match is_whole_tenant {
             true => pass_through_tenant(&sources, &window, paths_max).await?,
-            false => pass(&sources, &window, paths_max).await?,
+            false => scan_window(&sources, &window, paths_max).await?,
         };
         for (key, entry) in &paths {
             tree.add(key, *entry).await?;
@@ -100,7 +100,7 @@ pub(crate) async fn write(
     }
 }
 
-/// As [`pass`]. A tenant has two subtrees, since its `$` topics are kept apart.
+/// As [`scan_window`]. A tenant has two subtrees, since its `$` topics are kept apart.
 async fn pass_through_tenant(
     sources: &Sources,
     window: &TreeWindow,
@@ -113,7 +113,7 @@ async fn pass_through_tenant(
             root: Some(root.into()),
             ..window.clone()
         };
-        let (found, count) = pass(sources, &window, paths_max).await?;
+        let (found, count) = scan_window(sources, &window, paths_max).await?;
         for (key, entry) in found {
             paths.entry(key).or_default().merge(entry);
         }
@@ -123,7 +123,7 @@ async fn pass_through_tenant(
 }
 
 /// The first `paths_max` paths of the window, and the number of all subscriptions under its root.
-async fn pass(
+async fn scan_window(
     sources: &Sources,
     window: &TreeWindow,
     paths_max: usize,
