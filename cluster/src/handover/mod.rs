@@ -25,6 +25,7 @@ mod give;
 mod horizon;
 mod invariants;
 mod orphans;
+mod outbox_page;
 mod pages;
 mod room;
 mod stop;
@@ -157,7 +158,7 @@ pub(crate) enum Question {
     Collect {
         dead: NodeId,
         shard: usize,
-        receipt: adopter::Receipt,
+        receipt: outbox_page::Receipt,
         below: u64,
     },
     /// From an adopter: a page of the dead node's outbox for `to`. That is the receiver itself, or another dead node that
@@ -165,7 +166,7 @@ pub(crate) enum Question {
     Deliver {
         dead: NodeId,
         to: NodeId,
-        entries: adopter::Packed,
+        entries: outbox_page::Packed,
     },
     /// Replaces [`Self::Page`] from [`ProtocolLevel::BATCHES`] on, where several hand-overs can begin at one index.
     PageOf {
@@ -216,7 +217,7 @@ pub(crate) enum Response {
         is_last: bool,
     },
     Floor(u64),
-    OutboxPage(adopter::Packed, adopter::Receipt),
+    OutboxPage(outbox_page::Packed, outbox_page::Receipt),
     Done,
     /// As `Page`, for the first page of the filters or the copy of a session that has a stored range. Needs
     /// [`ProtocolLevel::PAGED_MOVES`].
