@@ -214,22 +214,21 @@ fn damage_stops_the_broker_and_a_new_start_repairs_it() {
     });
 }
 
-fn free_port() -> u16 {
-    let is_free = |port: &u16| UdpSocket::bind(("127.0.0.1", *port)).is_ok();
-    let drawn = || {
-        TcpListener::bind("127.0.0.1:0")
-            .and_then(|listener| listener.local_addr())
-            .expect("a port")
-            .port()
-    };
-    std::iter::repeat_with(drawn)
-        .find(is_free)
-        .expect("an endless list")
+/// Ports below the ephemeral range, which no outgoing connection takes while a node is down, and below those of
+/// tests/harness/ports.py.
+fn free_ports() -> impl Iterator<Item = u16> {
+    let first = 10_000 + (std::process::id() % 4000) as u16;
+    (first..15_000).filter(|&port| {
+        let address = ("127.0.0.1", port);
+        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+    })
 }
 
 #[test]
 fn a_cluster_runs_in_one_process_and_a_node_starts_again() {
     alone(|| {
+        let mut free = free_ports();
+        let mut free_port = || free.next().expect("a free port");
         let ports: [_; 3] = std::array::from_fn(|_| (free_port(), free_port()));
         let start = |at: usize| {
             let builder = Builder::new()
