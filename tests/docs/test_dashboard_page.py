@@ -23,7 +23,7 @@ def test_the_printed_password_opens_the_dashboard(checkout):
 
 
 def test_the_page_names_pages_buttons_and_charts_that_exist():
-    sources = "".join(path.read_text() for path in (ROOT / "src/admin/src/http/dashboard").rglob("*.*"))
+    sources = "".join(path.read_text() for path in (ROOT / "src/dashboard/src").rglob("*.*"))
     text = DASHBOARD.page.path.read_text()
     tables = re.findall(r"^\| (?:Chart|Page) \|.*\n((?:\|.*\n)+)", text, re.MULTILINE)
     rows = re.findall(r"^\| ([^|]+) \|", "".join(tables), re.MULTILINE)

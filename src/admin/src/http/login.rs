@@ -11,7 +11,7 @@ use axum::{Extension, Json};
 use cookie::{Cookie, SameSite};
 use corqtt_cluster::Proposer;
 use corqtt_login::{DashboardUser, LOGIN_SECS, Refusal};
-pub(crate) use corqtt_login::{Identity, Login, PASSWORD_CHARS_MIN, Role};
+pub(crate) use corqtt_login::{Identity, Login, Role};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::ToSchema;

@@ -1,31 +1,27 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The dashboard. The server renders each page's fixed structure, and a script fills it from the JSON API.
-
-mod assets;
-mod client_pages;
-mod group_pages;
-mod layout;
-mod pages;
-mod tree_page;
+//! The routes of the dashboard's pages and files.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::State;
-use axum::http::header::{CONTENT_SECURITY_POLICY, LOCATION, REFERRER_POLICY, X_FRAME_OPTIONS};
+use axum::http::header::{
+    CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, REFERRER_POLICY, X_FRAME_OPTIONS,
+};
 use axum::http::{StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
-use maud::Markup;
+use corqtt_codec::namespace::is_name;
+use corqtt_dashboard::{BuildPage, Context, PAGES, asset, render, render_login};
+use corqtt_shards::tenants::TenantState;
 use utoipa_axum::router::OpenApiRouter;
 
+use super::api::local::membership::own_name;
+use super::error::Failure;
+use super::extract::PathParts;
 use super::login::{Identity, Role};
 use super::sources::Sources;
-use crate::http::api::local::membership::own_name;
-use corqtt_codec::namespace::is_name;
-use corqtt_shards::tenants::TenantState;
-use layout::{Context, Page};
 
 /// No inline script or style, no other origin, and no string that a script could turn into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -35,34 +31,19 @@ const TENANTS_OFFERED_MAX: usize = 1000;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     let home = || get(async || (StatusCode::FOUND, [(LOCATION, "/dashboard/overview")]));
-    OpenApiRouter::new()
+    let pages = PAGES
+        .iter()
+        .fold(OpenApiRouter::new(), |router, (name, build)| {
+            router.route(&format!("/dashboard/{name}"), page(*build))
+        });
+    pages
         .route("/", home())
         .route("/dashboard", home())
-        .route("/dashboard/", page(pages::overview))
-        .route("/dashboard/overview", page(pages::overview))
-        .route("/dashboard/nodes", page(pages::nodes))
-        .route("/dashboard/bridges", page(pages::bridges))
-        .route("/dashboard/tenants", page(client_pages::tenants))
-        .route("/dashboard/clients", page(client_pages::clients))
-        .route("/dashboard/traces", page(client_pages::traces))
-        .route("/dashboard/bans", page(client_pages::bans))
-        .route("/dashboard/topics", page(pages::topics))
-        .route("/dashboard/tree", page(tree_page::tree))
-        .route("/dashboard/system", page(pages::system))
-        .route("/dashboard/subscriptions", page(pages::subscriptions))
-        .route("/dashboard/groups", page(group_pages::groups))
-        .route("/dashboard/retained", page(pages::retained))
-        .route("/dashboard/publish", page(pages::publish))
-        .route("/dashboard/webhooks", page(pages::webhooks))
-        .route("/dashboard/dead-letters", page(pages::dead_letters))
-        .route("/dashboard/auth", page(pages::auth))
-        .route("/dashboard/acl", page(pages::acl))
-        .route("/dashboard/profile", page(pages::profile))
-        .route("/dashboard/login", get(async || respond(layout::login())))
-        .route("/dashboard/assets/{*name}", get(assets::serve))
+        .route("/dashboard/login", get(async || respond(render_login())))
+        .route("/dashboard/assets/{*name}", get(serve_asset))
 }
 
-fn page(build: fn(&Context) -> Page) -> MethodRouter<Arc<Sources>> {
+fn page(build: BuildPage) -> MethodRouter<Arc<Sources>> {
     get(
         move |State(sources): State<Arc<Sources>>,
               Extension(caller): Extension<Identity>,
@@ -86,9 +67,15 @@ fn page(build: fn(&Context) -> Page) -> MethodRouter<Arc<Sources>> {
                     .collect(),
                 has_id: parameters.any(|pair| pair.starts_with("id=") && pair != "id="),
             };
-            respond(layout::frame(&context, &build(&context)))
+            respond(render(build, &context))
         },
     )
+}
+
+async fn serve_asset(PathParts(name): PathParts<String>) -> Result<Response, Failure> {
+    let missing = || Failure::not_found(format!("the dashboard has no file {name}"));
+    let (content_type, content) = asset(&name).ok_or_else(missing)?;
+    Ok(([(CONTENT_TYPE, content_type)], content).into_response())
 }
 
 fn tenant_names(sources: &Sources) -> BTreeSet<String> {
@@ -103,12 +90,12 @@ fn tenant_names(sources: &Sources) -> BTreeSet<String> {
     names
 }
 
-fn respond(document: Markup) -> Response {
+fn respond(document: String) -> Response {
     let headers = [
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_FRAME_OPTIONS, "DENY"),
         // With `no-referrer` the logout form would send `Origin: null`, which is refused.
         (REFERRER_POLICY, "same-origin"),
     ];
-    (headers, Html(document.into_string())).into_response()
+    (headers, Html(document)).into_response()
 }

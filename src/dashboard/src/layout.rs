@@ -6,22 +6,22 @@ use std::collections::BTreeSet;
 use maud::{DOCTYPE, Markup, html};
 
 /// What a page's structure depends on.
-pub(super) struct Context {
-    pub(super) user: String,
-    pub(super) is_admin: bool,
-    pub(super) must_change: bool,
+pub struct Context {
+    pub user: String,
+    pub is_admin: bool,
+    pub must_change: bool,
     /// This node's name, in a cluster.
-    pub(super) node: Option<String>,
-    pub(super) members: BTreeSet<String>,
+    pub node: Option<String>,
+    pub members: BTreeSet<String>,
     /// The address has the parameter `id`, which selects one client, group or trace.
-    pub(super) has_id: bool,
+    pub has_id: bool,
     /// The address has the parameter `tenant`.
-    pub(super) tenant: Option<String>,
+    pub tenant: Option<String>,
     /// The tenants that a page offers to choose from.
-    pub(super) tenants: BTreeSet<String>,
+    pub tenants: BTreeSet<String>,
 }
 
-pub(super) struct Page {
+pub struct Page {
     /// The last part of the page's path.
     pub(super) name: &'static str,
     /// The file in `assets/pages/`, without `.js`.

@@ -1,12 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The dashboard's scripts, style sheet and icon, compiled into the binary.
 
-use axum::http::header::CONTENT_TYPE;
-use axum::response::{IntoResponse, Response};
-
-use crate::http::error::Failure;
-use crate::http::extract::PathParts;
-
 macro_rules! files {
     ($($name:literal,)*) => {
         &[$(($name, include_str!(concat!("assets/", $name))),)*]
@@ -67,16 +61,13 @@ const FILES: &[(&str, &str)] = files![
     "tree/view.js",
 ];
 
-pub(super) async fn serve(PathParts(name): PathParts<String>) -> Result<Response, Failure> {
-    let Some(&(_, content)) = FILES.iter().find(|(known, _)| *known == name) else {
-        return Err(Failure::not_found(format!(
-            "the dashboard has no file {name}"
-        )));
-    };
+/// The content type and the content of a file.
+pub fn asset(name: &str) -> Option<(&'static str, &'static str)> {
+    let &(_, content) = FILES.iter().find(|(known, _)| *known == name)?;
     let content_type = match name.rsplit('.').next() {
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    Ok(([(CONTENT_TYPE, content_type)], content).into_response())
+    Some((content_type, content))
 }

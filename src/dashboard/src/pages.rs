@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The fixed structure of each page. A viewer's page has no form that changes anything.
 
+use corqtt_login::PASSWORD_CHARS_MIN;
 use maud::{Markup, html};
 
 use super::layout::{ACTIONS, Context, Page, error, password, search, select, submit, table, text};
-use crate::http::login::PASSWORD_CHARS_MIN;
 
 pub(super) fn overview(_: &Context) -> Page {
     let tiles = [
