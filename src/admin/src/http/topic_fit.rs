@@ -18,6 +18,10 @@ pub(super) fn fit(filter: &str, topic: &str) -> Option<Fit> {
     if filter.matches(TopicName::parse(topic).ok()?) {
         return Some(Fit::Matches);
     }
+    // wildcards leave out the `$` topics by design
+    if topic.starts_with('$') && filter.filter().starts_with(['#', '+']) {
+        return None;
+    }
     let [mut wanted, mut levels] = [filter.filter(), topic].map(|name| {
         name.split('/')
             .map(str::trim)
@@ -82,6 +86,7 @@ mod tests {
         ] {
             assert_eq!(fit(filter, topic), None, "{filter}");
         }
+        assert_eq!(fit("#", "$SYS/broker/uptime"), None);
         assert_eq!(fit("plant/#", topic), Some(Fit::Matches));
     }
 }
