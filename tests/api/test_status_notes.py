@@ -202,6 +202,8 @@ def test_a_burst_of_losses_is_a_problem_and_a_note_for_a_day(start, devices):
     note = operator.await_note("queue-full", 900)
     assert note["text"].startswith("900 messages lost in the last day")
     assert [(of["id"], of["count"]) for of in note["examples"]] == [("archive", 900)]
+    # the problem comes from the metrics, which are cached for 100 ms
+    eventually(lambda: str(operator.api.get("/api/v1/mqtt/stat/history")["problems"]), lambda text: "900 " in text, "the problem")
     assert "900 messages dropped in the last minute" in operator.ctl.run("status", status=1).stdout
 
 

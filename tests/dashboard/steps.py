@@ -50,7 +50,7 @@ def initial_password(nodes):
         deadline.pause()
 
 
-def first_login(page, nodes, *, is_healthy=True):
+def first_login(page, nodes, *, health="Healthy"):
     node, password = initial_password(nodes)
     visit(page, node, "")
     fill(page, Username="admin", Password=password)
@@ -60,5 +60,5 @@ def first_login(page, nodes, *, is_healthy=True):
     expect(page.get_by_text("Use at least 8 characters")).to_be_visible()
     fill(page, Current_password=password, New_password=PASSWORD, Confirm_password=PASSWORD)
     press(page, "Change password")
-    expect(page.get_by_role("region", name="Health")).to_contain_text("Healthy" if is_healthy else "problem")
+    expect(page.get_by_role("region", name="Health")).to_contain_text(health)
     return node

@@ -34,7 +34,7 @@ def test_a_sink_whose_database_is_down_is_online_on_no_page(page, spawn):
         refusing.bind(("127.0.0.1", 0))
         database = {"url": f"postgresql://corqtt@127.0.0.1:{refusing.getsockname()[1]}/plant", "table": "readings"}
         sink = {"name": "readings", "topics": ["plant/#"], "postgresql": database, "columns": {"topic": "topic"}}
-        node = first_login(page, [spawn(conf=yaml.safe_dump({"sinks": [sink]}))], is_healthy=False)
+        node = first_login(page, [spawn(conf=yaml.safe_dump({"sinks": [sink]}))], health="problem")
         problem = page.get_by_role("region", name="Health").get_by_text("has a problem")
         expect(problem).to_have_css("font-family", page.evaluate("getComputedStyle(document.body).fontFamily"))
         visit(page, node, "clients")

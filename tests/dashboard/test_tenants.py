@@ -14,7 +14,7 @@ from tenants.site import ADMINISTRATIVE_ACTION, QUOTA_EXCEEDED, Clients, listene
 
 def test_a_tenant_from_its_creation_to_its_deletion(page, spawn):
     node = spawn(listeners=listeners())
-    visit(page, first_login(page, [node]), "tenants")
+    visit(page, first_login(page, [node], health="the tenant acme, which does not exist"), "tenants")
     expect(page.get_by_text("There are no tenants.")).to_be_visible()
     fill(page, Name="acme")
     press(page, "Add tenant")
@@ -55,7 +55,7 @@ def test_the_dead_letters_of_one_tenant_are_shown_and_deleted(page, spawn):
     with contextlib.closing(Version2()) as server:
         server.answer = lambda _: (204, None, {})
         node = spawn(listeners=listeners(), conf=yaml.safe_dump({"sinks": [server.sink(tenant="*")]}))
-        visit(page, first_login(page, [node]), "tenants")
+        visit(page, first_login(page, [node], health="the tenant acme, which does not exist"), "tenants")
         with Clients() as clients:
             for name in ("acme", "bolt"):
                 fill(page, Name=name)

@@ -42,7 +42,7 @@ def test_the_overview_names_each_failing_part_once_and_dead_letters_are_sent_aga
         remote = stack.enter_context(contextlib.closing(Remote(judge=lambda packet: REFUSE if packet.kind == CONNECT else None)))
         more = {"events": {"webhooks": [receiver.webhook()]}, "mqtt": {"bridges": [bridge(remote.bridge_port, rule("#"))]}}
         cluster = stack.enter_context(running(tmp_path, store="memory", more=more))
-        node, health = first_login(page, cluster.nodes, is_healthy=False), page.get_by_role("region", name="Health")
+        node, health = first_login(page, cluster.nodes, health="problem"), page.get_by_role("region", name="Health")
         clients = [stack.enter_context(contextlib.closing(client(each))) for each in cluster.nodes]
         for text in ("The webhook backend fails: status 503", "(node1, node2, node3)"):
             expect(health.get_by_role("listitem").filter(has_text="webhook")).to_contain_text(text)
