@@ -211,6 +211,13 @@ def test_unusual_cas(migration, pki, top, cafile, crlfile, admitted):
     assert migration.agreed(connecting) == admitted
 
 
+def test_the_import_fails_for_a_revoked_ca(migration, pki):
+    Authority(pki.directory, "sub", "sub", issuer=pki)
+    pki.revoke("sub", file="root-crl.pem")
+    printed, _ = run_with(migration, pki, "root sub", "root-crl", status=1)
+    assert "revokes the CA CN=sub" in printed
+
+
 @pytest.mark.full
 def test_a_root_of_version_1(migration, pki):
     below_top(pki)

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, eventually, may_publish
 from auth.sources import BOTH, DENY, WRITE, Settings
 from harness.client import Will
+from harness.transport import listener
 
 SECRET = "s3cret" * 11
 MAXIMUM_CONNECT_TIME = 0xA0
@@ -44,6 +45,20 @@ def test_only_a_valid_token_of_this_user_logs_in(jwt_site):
     for password in (None, "", "a.b.c", token(**good)[:-2]):
         assert site.login(("ann", password)) == BAD_LOGIN
     assert "eyJ" not in "".join(site.broker.lines)
+
+
+def test_a_refusal_names_the_tokens_issuer_or_algorithm(jwt_site):
+    site = jwt_site({"issuer": "login"})
+    assert "elsewhere" in site.cause(("ann", token(iss="elsewhere")))[1]
+    _, line = site.cause(("ann", token(ec.generate_private_key(ec.SECP521R1()), "ES512", iss="login")))
+    assert "ES512" in line and "is not supported" in line
+
+
+def test_the_list_gives_a_certificates_user_rules_beside_tokens(jwt_site):
+    rules = {"acl": [{"username": "client", "filters": {"own": "readwrite"}}]}
+    site = jwt_site(auth={"certificate-user": "cn"}, blacklist=rules, listeners=[("mtls", listener("mtls"))])
+    client = site.connect(("ignored", "ignored"))
+    assert (may_publish(client, "own"), may_publish(client, "other")) == (True, False)
 
 
 def test_a_token_that_is_sent_as_the_user_name_is_not_logged(jwt_site):

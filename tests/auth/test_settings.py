@@ -53,6 +53,24 @@ def test_a_path_in_a_sources_file_may_begin_at_the_folder_of_the_settings(check,
 TOKENS = "issuer: https://login.example\naudience: mqtt\n"
 
 
+@pytest.mark.parametrize(("of_listener", "warns"), [({}, True), ({"require-tenant": True}, False)])
+def test_a_tenant_that_a_certificate_may_lack_warns(check, of_listener, warns):
+    auth = {"certificate-user": "cn", "certificate-tenant": "ou"}
+    status, report = check("file", "users: {}", auth=auth, listeners=[listener("mtls") | of_listener])
+    assert (status, "certificate-tenant is set without require-tenant" in report) == (0, warns), report
+
+
+@pytest.mark.parametrize(("transports", "warns"), [(["mtls"], False), (["mtls", "tcp"], True)])
+def test_certificates_need_no_users(check, transports, warns):
+    status, report = check("file", "users: {}", auth={"certificate-user": "cn"}, listeners=[listener(each) for each in transports])
+    assert (status, "there are no users" in report) == (0, warns), report
+
+
+def test_the_placeholder_of_another_broker_warns(check):
+    status, report = check("jwt", TOKENS + "roles-claim: roles\nroles:\n  pump:\n    plant/${username}/#: 3")
+    assert (status, "write %u for the user name" in report) == (0, True), report
+
+
 @pytest.mark.parametrize(
     ("of_file", "of_listener", "warns"),
     [("", {}, True), ("require-tenant: true", {}, False), ("", {"require-tenant": True}, False), ("", {"tenant": "acme"}, False)],

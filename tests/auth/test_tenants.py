@@ -4,13 +4,14 @@
 import contextlib
 import json
 import subprocess
+import time
 
 import pytest
 import yaml
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, killed, may_publish
+from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish
 from auth.service import Reply, Service
 from auth.sources import BOTH, Settings, UsersFile, peppered
 from auth.test_jwt import SECRET, token
@@ -200,6 +201,35 @@ def test_only_an_unknown_user_goes_on_to_the_next_source(spawn, sources, tmp_pat
     http.put("late", "x", {})
     with killed(redis.server):
         assert (login("late", "x"), login("both", "of-file")) == (UNAVAILABLE, ACCEPTED)
+
+
+def findings(api, client_id):
+    return " ".join(each["text"] for each in api.get("/api/v1/client", id=client_id)["findings"])
+
+
+def test_the_diagnosis_of_a_device_that_moves_to_a_token(spawn, operator, tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+    users = UsersFile()
+    users.put("ann", "old", {}, True)
+    settings = settings_with(tmp_path, tokens=("jwt", {"secret-file": str(tmp_path / "secret")}), passwords=("file", users.settings))
+    broker = spawn(conf=yaml.safe_dump(settings | {"dashboard": operator.settings["dashboard"]}))
+    api = bearer(broker, operator.token)
+    for password, options, reason in (("old", persistent(V5), ACCEPTED), (token(), {}, NOT_AUTHORIZED)):
+        with contextlib.closing(Wire(broker, V5)) as wire:
+            wire.send(connect(V5, "pump", username="ann", password=password.encode(), **options))
+            assert wire.expect(CONNACK).reason == reason
+        if reason == ACCEPTED:
+            eventually(lambda: "Last disconnect" in findings(api, "pump"), "the end of the connection")
+    eventually(lambda: "auth source passwords" in findings(api, "pump"), "the owner's source")
+    assert "--end-session" in findings(api, "pump")
+
+
+@pytest.mark.full
+def test_the_diagnosis_of_a_token_that_has_expired_since(tenant_site, tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+    site = tenant_site(Settings("jwt", {"secret-file": str(tmp_path / "secret")}))
+    site.connect(("ann", token(exp=int(time.time()) + 5)), "pump").await_closed()
+    eventually(lambda: "was closed: its credentials have expired" in findings(site.api, "pump"), "the finding")
 
 
 def test_wrong_settings_are_named(tmp_path):

@@ -38,10 +38,12 @@ class Authority:
         builder = issuer._builder(self._subject, self._key.public_key(), min(-age_days, days - 1) * DAY, days * DAY)
         for extension in [constraints(), key_usage(signs=True)] if extensions is None else extensions:
             builder = builder.add_extension(extension, critical=True)
-        self.ca = self._write(f"{file}.pem", pem(builder.sign(issuer._key, hashes.SHA256())))
+        certificate = builder.sign(issuer._key, hashes.SHA256())
+        self.ca = self._write(f"{file}.pem", pem(certificate))
         if extensions is not None:
             self._write_key(file, self._key)
         self._issued = {}
+        issuer._issued[file] = certificate
 
     def _builder(self, subject, public_key, starts, ends):
         now = datetime.datetime.now(datetime.timezone.utc)
@@ -110,8 +112,8 @@ class Authority:
         der = made.public_bytes(serialization.Encoding.DER).replace(*raw).replace(made.signature, signature)
         self._write(f"{name}.pem", ssl.DER_cert_to_PEM_cert(der).encode())
 
-    def revoke(self, *names, file="crl.pem", age_days=1):
-        """Writes the list of revoked certificates, with just these names on it."""
+    def revoke(self, *names, file="crl.pem", age_days=1, extensions=()):
+        """Writes the list of revoked certificates, with just these names on it. `extensions` are critical."""
         now = datetime.datetime.now(datetime.timezone.utc)
         builder = (
             x509.CertificateRevocationListBuilder()
@@ -121,6 +123,8 @@ class Authority:
             .add_extension(x509.CRLNumber(1), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
+        for extension in extensions:
+            builder = builder.add_extension(extension, critical=True)
         for name in names:
             entry = x509.RevokedCertificateBuilder().serial_number(self._issued[name].serial_number)
             builder = builder.add_revoked_certificate(entry.revocation_date(now - DAY).build())

@@ -170,6 +170,29 @@ def test_the_newest_revocation_list_counts(spawn, authority, order):
         log_in("lost")
 
 
+def distribution_point(uri):
+    names = uri and [x509.UniformResourceIdentifier(uri)]
+    flags = {"only_contains_ca_certs": False, "indirect_crl": False, "only_contains_attribute_certs": False}
+    return x509.IssuingDistributionPoint(names, None, only_contains_user_certs=True, only_some_reasons=None, **flags)
+
+
+@pytest.mark.parametrize(
+    ("options", "status", "text"),
+    [
+        ({"extensions": [x509.DeltaCRLIndicator(1)]}, 1, "crl.pem holds a delta revocation list"),
+        ({"extensions": [distribution_point(None)]}, 1, "crl.pem holds a revocation list whose issuingDistributionPoint"),
+        ({"extensions": [distribution_point("http://ca.example/crl")], "age_days": 40}, 0, "crl.pem expired on 20"),
+    ],
+    ids=["delta", "nameless point", "expired"],
+)
+def test_the_check_names_the_fault_of_a_revocation_list(tmp_path, authority, options, status, text):
+    block = listener("mtls", authority)
+    block["tls"]["crl"] = str(authority.revoke(**options))
+    (tmp_path / "c.yml").write_text(yaml.safe_dump({"mqtt": {"listeners": [block]}}))
+    report = check(tmp_path, "--conf=c.yml")
+    assert (report[0], text in report[1]) == (status, True), report[1]
+
+
 def test_the_error_for_a_revocation_list_of_version_1_names_the_cure(tmp_path, authority):
     openssl(tmp_path, "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout own.key -out own.pem -subj /CN=own")
     (tmp_path / "index").touch()

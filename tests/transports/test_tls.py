@@ -214,6 +214,62 @@ def test_client_without_a_good_certificate_is_refused(serve, own, tls, client):
     is_welcome(broker, own.context("client", oldest=tls, newest=tls))
 
 
+def test_the_log_names_a_refused_certificate_and_the_cause(serve, own):
+    broker = serve(own, "mtls", crl=own.file("crl.pem"))
+    for client, cause in {"revoked": "it is revoked", "expired": "expired on 20", "stranger": "its issuer is unknown"}.items():
+        assert refusal(broker, own.context(client)) in REFUSED[client]
+        broker.await_line(f"CN={client}", cause)
+
+
+def issue_chain(authority, name):
+    """A client that sends the certificate of its CA too."""
+    authority.issue_client(name)
+    authority.join(name, name, authority.ca.stem)
+
+
+@pytest.mark.parametrize("is_intermediate", [False, True], ids=["roots", "intermediates"])
+def test_two_cas_of_one_name_have_a_list_each(serve, own, is_intermediate):
+    for age_days, name in enumerate(["new", "old"], 1):
+        generation = certificates.Authority(own.directory, "issuing", name, issuer=own if is_intermediate else None)
+        for client in ("good", "lost"):
+            issue_chain(generation, f"{client}-{name}")
+        generation.revoke(f"lost-{name}", file=f"{name}-crl.pem", age_days=age_days)
+    trusted = own.ca if is_intermediate else own.join("both", "old", "new")
+    broker = serve(own, "mtls", ca_cert=trusted, crl=own.join("lists", "old-crl", "new-crl"))
+    for name in ("new", "old"):
+        is_welcome(broker, own.context(f"good-{name}"))
+        assert refusal(broker, own.context(f"lost-{name}")) == "SSLV3_ALERT_CERTIFICATE_REVOKED"
+
+
+def test_the_list_of_a_namesake_does_not_stand_in_for_a_missing_one(serve, own):
+    certificates.Authority(own.directory, file="namesake").issue_client("unlisted")
+    broker = serve(own, "mtls", ca_cert=own.join("both", "ca", "namesake"), crl=own.file("crl.pem"))
+    assert refusal(broker, own.context("unlisted")) == "TLSV1_ALERT_UNKNOWN_CA"
+    broker.await_line("CN=unlisted", "no revocation list")
+
+
+@pytest.mark.parametrize("trusted", ["ca", "ca sub"])
+def test_the_clients_of_a_revoked_ca_are_refused(serve, own, trusted):
+    sub = certificates.Authority(own.directory, "sub", "sub", issuer=own)
+    issue_chain(sub, "device")
+    sub.revoke(file="sub-crl.pem")
+    broker = serve(own, "mtls", ca_cert=own.join("trusted", *trusted.split()), crl=own.join("lists", "sub-crl"))
+    is_welcome(broker, own.context("device"))
+    own.revoke("sub")
+    own.join("lists", "sub-crl", "crl")
+    reload(broker)
+    assert refusal(broker, own.context("device")) == "SSLV3_ALERT_CERTIFICATE_REVOKED"
+    broker.await_line("CN=device", "a CA above it is revoked")
+    is_welcome(broker, own.context("client"))
+
+
+def test_an_expired_list_stays_in_use_with_a_warning(serve, own):
+    broker = serve(own, "mtls", crl=own.revoke("revoked", age_days=40))
+    broker.await_line("a revocation list in", "crl.pem expired on 20")
+    assert refusal(broker, own.context("revoked")) == "SSLV3_ALERT_CERTIFICATE_REVOKED"
+    is_welcome(broker, own.context("client"))
+
+
 def test_certificate_is_not_asked_for_without_a_ca(serve):
     broker = serve()
     is_welcome(broker, broker.endpoint.context())
@@ -357,10 +413,25 @@ def test_client_revoked_meanwhile_does_not_come_back(serve, own, tls):
     reload(broker)
     for _ in range(8):
         assert refusal(broker, context) == "SSLV3_ALERT_CERTIFICATE_REVOKED"
-        assert refusal(broker, context, session) is not None
+        assert refusal(broker, context, session) == "SSLV3_ALERT_CERTIFICATE_REVOKED"
         is_welcome(broker, other)
         is_welcome(broker, other, good.socket.session)
     for client in (first, good):
+        client.close()
+
+
+@BOTH
+def test_an_old_ticket_does_not_lock_out_a_renewed_certificate(serve, own, tls):
+    broker = serve(own, "mtls", crl=own.file("crl.pem"))
+    context = own.context("client", oldest=tls, newest=tls)
+    first = joined(broker, context)
+    own.revoke("client")
+    reload(broker)
+    own.issue_client("renewed")
+    context.load_cert_chain(own.file("renewed.pem"), own.file("renewed.key"))
+    again = joined(broker, context, first.socket.session)
+    assert not again.socket.session_reused
+    for client in (first, again):
         client.close()
 
 
@@ -373,7 +444,7 @@ def test_client_of_a_ca_that_was_replaced_does_not_come_back(serve, own):
     reload(broker)
     for _ in range(8):
         assert refusal(broker, context) == "TLSV1_ALERT_UNKNOWN_CA"
-        assert refusal(broker, context, session) is not None
+        assert refusal(broker, context, session) == "TLSV1_ALERT_UNKNOWN_CA"
     first.close()
 
 

@@ -8,23 +8,22 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ServerConfig, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncryptError, InsufficientSizeError, UnbufferedStatus,
 };
-use rustls::{CertificateError, Error, HandshakeKind, InvalidMessage};
+use rustls::{CertificateError, Error, InvalidMessage};
 
 #[doc(hidden)]
-pub use self::failure::HandshakeFailure;
+pub use self::failure::{HandshakeFailure, explain_refusal};
 pub use self::record_size::max_fragment_size;
 use self::record_size::{Request, align_messages};
 
 mod failure;
 mod record_size;
+mod resumption;
 
 /// A listener's TLS configuration. It is replaced as a whole when the certificates are reloaded.
 #[derive(Debug)]
@@ -149,7 +148,7 @@ impl Tls {
     }
 
     /// Processes bytes from the socket, and may overwrite them. Appends the plaintext to `plain`, and handshake messages,
-    /// tickets and alerts to `answer`. A resumed client's certificate must be valid at the time `wall_ms`.
+    /// tickets and alerts to `answer`. A session is resumed only if its certificate is valid at the time `wall_ms`.
     ///
     /// # Errors
     /// The connection is over. If there is an alert for the peer, `answer` ends with it.
@@ -165,7 +164,7 @@ impl Tls {
             return Ok(());
         }
         let Some(config) = self.before_hello.take() else {
-            return self.handle_records(socket, plain, answer, wall_ms);
+            return self.handle_records(socket, plain, answer);
         };
         let mut hello = std::mem::take(&mut self.partial);
         hello.extend_from_slice(socket);
@@ -179,14 +178,20 @@ impl Tls {
             Request::Bytes(bytes) => {
                 let asked = max_fragment_size(bytes);
                 fragment_size = Some(fragment_size.map_or(asked, |own| own.min(asked)));
-                let mut config = Arc::unwrap_or_clone(config);
-                config.max_fragment_size = fragment_size;
-                self.connection = UnbufferedServerConnection::new(Arc::new(config))?;
             }
+        }
+        if fragment_size != config.max_fragment_size || self.clients.is_some() {
+            let mut config = Arc::unwrap_or_clone(config);
+            config.max_fragment_size = fragment_size;
+            // the verifier holds the revocation list, which a long-lived connection should not keep in memory after a reload
+            if let Some(clients) = self.clients.take() {
+                resumption::verify_sessions(&mut config, clients, wall_ms);
+            }
+            self.connection = UnbufferedServerConnection::new(Arc::new(config))?;
         }
         let flight = answer.len();
         let instead = other_protocol(&hello).map(|cause| Error::General(cause.to_owned()));
-        let handled = self.handle_records(&mut hello, plain, answer, wall_ms);
+        let handled = self.handle_records(&mut hello, plain, answer);
         handled.map_err(|error| instead.map_or(error, TlsError::Rustls))?;
         if let Some(size) = fragment_size {
             let aligned = align_messages(&answer[flight..], size);
@@ -200,7 +205,6 @@ impl Tls {
         socket: &mut [u8],
         plain: &mut Vec<u8>,
         answer: &mut Vec<u8>,
-        wall_ms: u64,
     ) -> Result<(), TlsError> {
         let before = plain.len();
         if self.partial.is_empty() {
@@ -227,18 +231,7 @@ impl Tls {
             self.has_failed = true;
             return Err(Error::InvalidMessage(InvalidMessage::HandshakePayloadTooLarge).into());
         }
-        if !self.is_established && !self.connection.is_handshaking() {
-            if let Err(error) = self.check_resumed(wall_ms) {
-                // discard data that came with the handshake, and send close_notify, since the client thinks it is connected
-                plain.truncate(before);
-                let _ = self.act(Aim::Close, answer);
-                self.has_failed = true;
-                return Err(error);
-            }
-            self.is_established = true;
-            // the verifier holds the revocation list, which a long-lived connection should not keep in memory after a reload
-            self.clients = None;
-        }
+        self.is_established = self.is_established || !self.connection.is_handshaking();
         Ok(())
     }
 
@@ -253,22 +246,6 @@ impl Tls {
             plain.truncate(before);
         }
         result
-    }
-
-    /// Verifies a resumed client's certificate again. The ticket holds the certificate, but it may have been revoked, or its
-    /// authority replaced, since.
-    fn check_resumed(&self, wall_ms: u64) -> Result<(), TlsError> {
-        if let Some(clients) = &self.clients
-            && self.connection.handshake_kind() == Some(HandshakeKind::Resumed)
-            && let Some((own, between)) = self
-                .connection
-                .peer_certificates()
-                .and_then(<[_]>::split_first)
-        {
-            let now = UnixTime::since_unix_epoch(Duration::from_millis(wall_ms));
-            clients.verify_client_cert(own, between, now)?;
-        }
-        Ok(())
     }
 
     /// Encrypts `plain`, appending records to `socket`. Call this only after the handshake.
@@ -366,7 +343,7 @@ impl Tls {
                 Err(error) => {
                     self.has_failed = true;
                     self.alert(answer);
-                    Some(Err(error.into()))
+                    Some(Err(failure::explained(error).into()))
                 }
             };
             used += discard;

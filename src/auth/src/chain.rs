@@ -266,11 +266,11 @@ impl Chain {
         owner: &Identity,
         absent_user: impl FnOnce() -> Option<Arc<str>>,
     ) -> Result<Verdict, Refusal> {
-        let exists = || Refusal::revoked("its client id belongs to another user");
+        const OTHER_USER: &str = "its client id belongs to another user";
         let (key, needs_account): (Arc<str>, _) = self
             .primary()
             .key_of_owner(owner, absent_user)
-            .ok_or_else(exists)?;
+            .ok_or_else(|| Refusal::revoked(OTHER_USER))?;
         let (source, name) = namespace::split_user(Some(&key));
         let name = name
             .filter(|name| **name != *owner.client_id)
@@ -279,7 +279,13 @@ impl Chain {
         if let Some(policy) = self.named(source)
             && !(needs_account && policy.is_deleted(name).await?)
         {
-            return Err(exists());
+            return Err(Refusal::revoked(match self.sources.len() {
+                1 => OTHER_USER.to_owned(),
+                _ => format!(
+                    "{OTHER_USER}, who logged in through the auth source {}",
+                    source.unwrap_or(DEFAULT_SOURCE)
+                ),
+            }));
         }
         Ok(Policy::grant_of_deleted(key))
     }

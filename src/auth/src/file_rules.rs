@@ -74,6 +74,13 @@ pub(super) fn check(rule: &Rule) -> Result<Option<String>, String> {
         (_, true) if filter.starts_with("$share/") => {
             "matches no subscription; write it without $share/GROUP/".to_owned()
         }
+        _ if ["${username}", "${clientid}"]
+            .iter()
+            .any(|name| filter.contains(name)) =>
+        {
+            "takes ${...} literally; write %u for the user name, and %c for the client id"
+                .to_owned()
+        }
         _ => return Ok(None),
     };
     Ok(Some(format!("the rule {filter:?} {warning}")))

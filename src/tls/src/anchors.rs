@@ -7,19 +7,56 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use rustls::RootCertStore;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, RootCertStore};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 use x509_parser::certificate::X509Certificate;
 
 use super::issuers;
+use super::revocation::{Revocations, Status};
+
+/// Why a path with valid signatures admits no client.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    OutOfScope(&'static str),
+    Revoked,
+    IssuerRevoked,
+    NoList,
+    IssuerSignsNoLists,
+}
+
+impl Fault {
+    /// The error that selects the client's alert, unless the general one does.
+    pub(super) const fn error(self) -> Option<CertificateError> {
+        match self {
+            Self::Revoked | Self::IssuerRevoked => Some(CertificateError::Revoked),
+            Self::NoList => Some(CertificateError::UnknownRevocationStatus),
+            Self::OutOfScope(_) | Self::IssuerSignsNoLists => None,
+        }
+    }
+
+    pub(super) const fn cause(self) -> &'static str {
+        match self {
+            Self::OutOfScope(cause) => cause,
+            Self::Revoked => "it is revoked; issue a new one",
+            Self::IssuerRevoked => "a CA above it is revoked; have another CA issue a new one",
+            Self::NoList => {
+                "crl holds no revocation list for it that its issuer has signed; add that CA's list"
+            }
+            Self::IssuerSignsNoLists => {
+                "its issuer has a keyUsage without cRLSign; issue that CA again"
+            }
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Anchors {
     roots: Arc<RootCertStore>,
     /// In the order of `roots`.
-    scopes: Vec<Scope>,
+    scopes: Vec<(CertificateDer<'static>, Scope)>,
+    revocations: Option<Revocations>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -28,50 +65,61 @@ impl Anchors {
     pub(super) fn new(
         roots: Arc<RootCertStore>,
         certificates: &[CertificateDer<'static>],
+        revocations: Option<Revocations>,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Self {
         let all = Vec::from_iter(certificates.iter().filter_map(issuers::parse));
         let scope = |der: &CertificateDer<'static>| match issuers::parse(der) {
+            Some(own)
+                if revocations
+                    .as_ref()
+                    .is_some_and(|lists| lists.revokes_authority(&own, &all)) =>
+            {
+                Scope::Revoked
+            }
             Some(own) if issuers::is_authority(&own) => Scope::Authority {
                 intermediates_max: intermediates_max(own, &all),
             },
             _ => Scope::Pinned(der.clone()),
         };
+        let scopes = certificates
+            .iter()
+            .map(|der| (der.clone(), scope(der)))
+            .collect();
         Self {
             roots,
-            scopes: certificates.iter().map(scope).collect(),
+            scopes,
+            revocations,
             algorithms,
         }
     }
 
-    /// Checks a chain that rustls has verified.
+    /// Verifies a client's chain.
     ///
     /// # Errors
-    /// No path leads to an anchor that may vouch for it. The text says why.
-    pub(super) fn check(
+    /// No path leads to an anchor that may vouch for the chain. `None`: webpki has found no valid path at all.
+    pub(super) fn verify(
         &self,
         own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), &'static str> {
-        if !self.may_exceed_a_scope(own, intermediates) {
-            return Ok(());
-        }
-        // rustls does not tell which path it has taken, so the paths are built again
-        let cause = Cell::new("no certificate in ca-cert may vouch for it");
+    ) -> Result<(), Option<Fault>> {
+        let fault = Cell::new(None);
         let check_path = |path: &VerifiedPath<'_>| {
             let between = path.intermediate_certificates();
             let count = between.filter(|ca| ca.subject() != ca.issuer()).count();
-            let found = self
-                .iter()
-                .find(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()));
-            let (_, scope) = found.ok_or(webpki::Error::UnknownIssuer)?;
-            scope.check(own, count).map_err(|why| {
-                cause.set(why);
-                webpki::Error::UnknownIssuer
-            })
+            let mut anchors = self.roots.roots.iter().zip(&self.scopes);
+            let found = anchors.find(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()));
+            let (_, (anchor, scope)) = found.ok_or(webpki::Error::UnknownIssuer)?;
+            let checked = scope.check(own, count);
+            checked
+                .and_then(|()| self.check_lists(path, anchor))
+                .map_err(|why| {
+                    fault.set(Some(why));
+                    webpki::Error::UnknownIssuer
+                })
         };
-        let client = EndEntityCert::try_from(own).map_err(|_| cause.get())?;
+        let client = EndEntityCert::try_from(own).map_err(|_| None)?;
         let path = client.verify_for_usage(
             self.algorithms.all,
             &self.roots.roots,
@@ -81,30 +129,43 @@ impl Anchors {
             None,
             Some(&check_path),
         );
-        path.map(drop).map_err(|_| cause.get())
+        path.map(drop).map_err(|_| fault.get())
     }
 
-    /// Goes by the issuers' names alone, which spares most clients a second check of their signatures.
-    fn may_exceed_a_scope(
+    /// The client's issuer must have a list. The CAs above it need none, but one that is present counts.
+    fn check_lists(
         &self,
-        own: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-    ) -> bool {
-        let may_exceed = |der: &CertificateDer<'_>, count: usize| {
-            EndEntityCert::try_from(der).is_ok_and(|last| {
-                self.iter().any(|(anchor, scope)| {
-                    anchor.subject.as_ref() == last.issuer() && scope.check(own, count).is_err()
-                })
-            })
+        path: &VerifiedPath<'_>,
+        anchor: &CertificateDer<'_>,
+    ) -> Result<(), Fault> {
+        let Some(revocations) = &self.revocations else {
+            return Ok(());
         };
-        may_exceed(own, 0)
-            || intermediates
-                .iter()
-                .any(|der| may_exceed(der, intermediates.len()))
-    }
-
-    fn iter(&self) -> impl Iterator<Item = (&TrustAnchor<'_>, &Scope)> {
-        self.roots.roots.iter().zip(&self.scopes)
+        let mut ders = vec![path.end_entity().der()];
+        ders.extend(path.intermediate_certificates().map(webpki::Cert::der));
+        ders.push(anchor.as_ref().into());
+        let chain = Option::<Vec<_>>::from_iter(ders.iter().map(issuers::parse));
+        let Some([own, issuer, above @ ..]) = chain.as_deref() else {
+            return Err(Fault::NoList);
+        };
+        let mut links = std::iter::once(issuer).chain(above).zip(above);
+        if links.any(|(ca, issuer)| revocations.status(ca, issuer) == Status::Revoked) {
+            return Err(Fault::IssuerRevoked);
+        }
+        // an anchor is trusted as it stands
+        let usage = issuer
+            .key_usage()
+            .ok()
+            .flatten()
+            .filter(|_| !above.is_empty());
+        match revocations.status(own, issuer) {
+            Status::Revoked => Err(Fault::Revoked),
+            Status::Unknown => Err(Fault::NoList),
+            Status::Good if usage.is_some_and(|usage| !usage.value.crl_sign()) => {
+                Err(Fault::IssuerSignsNoLists)
+            }
+            Status::Good => Ok(()),
+        }
     }
 }
 
@@ -115,18 +176,23 @@ enum Scope {
     Authority {
         intermediates_max: usize,
     },
+    /// By a list of another CA in the same file.
+    Revoked,
 }
 
 impl Scope {
     /// Checks a client's certificate that has this many `intermediates` between itself and the anchor.
-    fn check(&self, own: &CertificateDer<'_>, intermediates: usize) -> Result<(), &'static str> {
+    fn check(&self, own: &CertificateDer<'_>, intermediates: usize) -> Result<(), Fault> {
         match self {
-            Self::Pinned(pinned) if pinned != own => Err(
+            Self::Revoked => Err(Fault::IssuerRevoked),
+            Self::Pinned(pinned) if pinned != own => Err(Fault::OutOfScope(
                 "its issuer in ca-cert is no CA; give the issuer basicConstraints=CA:TRUE, or add this certificate to ca-cert if it is self-signed",
-            ),
-            Self::Authority { intermediates_max } if intermediates > *intermediates_max => Err(
-                "its chain is longer than the pathlen of a CA in ca-cert allows; have that CA issue it directly",
-            ),
+            )),
+            Self::Authority { intermediates_max } if intermediates > *intermediates_max => {
+                Err(Fault::OutOfScope(
+                    "its chain is longer than the pathlen of a CA in ca-cert allows; have that CA issue it directly",
+                ))
+            }
             _ => Ok(()),
         }
     }

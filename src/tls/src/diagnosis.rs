@@ -2,11 +2,9 @@
 //! Says why a certificate or key cannot be used, and how to fix it.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::anyhow;
 use rustls::pki_types::PrivateKeyDer;
-use rustls::{CertificateError, OtherError};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::parse_der;
 use x509_parser::oid_registry::OID_SIG_ECDSA_WITH_SHA512;
@@ -107,19 +105,6 @@ pub(super) fn old_version(der: &[u8]) -> Option<String> {
     })
 }
 
-/// Replaces the error for a client's certificate with its cause, where the library's own says little.
-pub(super) fn explain_client(der: &[u8], error: rustls::Error) -> rustls::Error {
-    let Some(cause) = old_version(der).or_else(|| client_fault(der)) else {
-        return error;
-    };
-    refused_client(&cause)
-}
-
-/// The error for a client's certificate, with `cause` as its text.
-pub(super) fn refused_client(cause: &str) -> rustls::Error {
-    CertificateError::Other(OtherError(Arc::new(std::io::Error::other(cause)))).into()
-}
-
 /// The object identifiers of the critical extensions that the TLS library does not support.
 pub(super) fn unsupported_critical(
     certificate: &X509Certificate<'_>,
@@ -142,7 +127,8 @@ pub(super) fn unsupported_public_key(certificate: &X509Certificate<'_>) -> Optio
     kind.or_else(|| unsupported_type(key.raw).map(str::to_owned))
 }
 
-fn client_fault(der: &[u8]) -> Option<String> {
+/// Why the TLS library cannot use a client's certificate, where its own error says little.
+pub(super) fn client_fault(der: &[u8]) -> Option<String> {
     let (_, certificate) = parse_x509_certificate(der).ok()?;
     match unsupported_public_key(&certificate) {
         Some(kind) => Some(format!(

@@ -22,6 +22,8 @@ const TIME_MAX_SECS: u64 = 253_402_300_799;
 
 /// By file name. Bounded by the files that the settings name.
 static LOADED: Mutex<BTreeMap<String, Validity>> = Mutex::new(BTreeMap::new());
+/// By file name: when the first of its revocation lists expires, in seconds since 1970. Bounded likewise.
+static LISTS: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 /// The files that the broker reads again by itself when they change. Bounded likewise.
 static WATCHED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
@@ -69,15 +71,13 @@ impl Validity {
     }
 
     fn warning(self, file: &str) -> Option<String> {
-        let shown =
-            |secs| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(secs));
-        let (now, until) = (wall_ms() / 1000, shown(self.until_secs));
+        let (now, until) = (wall_ms() / 1000, date(self.until_secs));
         if self.until_secs < now {
             Some(format!(
                 "the certificate in {file} expired on {until}; renew it"
             ))
         } else if now < self.from_secs {
-            let from = shown(self.from_secs);
+            let from = date(self.from_secs);
             Some(format!(
                 "the certificate in {file} is not valid before {from}; check the clock"
             ))
@@ -116,11 +116,49 @@ fn record(path: &Path, validity: Option<Validity>) {
     }
 }
 
+/// Records when the first revocation list of a file that is now in use expires.
+pub(super) fn record_lists(path: &Path, until_secs: Option<i64>) {
+    let Some(until_secs) = until_secs.filter(|_| !IS_TRIAL.get()) else {
+        return;
+    };
+    let (file, until_secs) = (
+        path.display().to_string(),
+        u64::try_from(until_secs).unwrap_or(0),
+    );
+    let is_new = lock(&LISTS).insert(file.clone(), until_secs) != Some(until_secs);
+    if let Some(warning) = list_warning(&file, until_secs).filter(|_| is_new) {
+        log::warn!("{warning}");
+    }
+}
+
+fn list_warning(file: &str, until_secs: u64) -> Option<String> {
+    (until_secs < wall_ms() / 1000).then(|| {
+        let until = date(until_secs);
+        format!("a revocation list in {file} expired on {until}, and stays in use without later revocations; renew it")
+    })
+}
+
+/// A sentence for each file with a revocation list that has expired.
+pub fn list_warnings() -> Vec<String> {
+    let lists = lock(&LISTS);
+    let warnings = lists
+        .iter()
+        .map(|(file, until_secs)| list_warning(file, *until_secs));
+    warnings.flatten().collect()
+}
+
+/// Seconds since 1970 in RFC 3339.
+pub(super) fn date(secs: u64) -> humantime::Rfc3339Timestamp {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(secs.min(TIME_MAX_SECS)))
+}
+
 /// A sentence for each file that has expired, is due for renewal or is not valid yet.
 pub fn warnings() -> Vec<String> {
+    let of_lists = list_warnings();
     lock(&LOADED)
         .iter()
         .filter_map(|(file, validity)| validity.warning(file))
+        .chain(of_lists)
         .collect()
 }
 

@@ -11,6 +11,7 @@ pub mod issuers;
 mod listener;
 pub mod openssl;
 pub mod pem;
+mod refusal;
 mod revocation;
 mod server_trust;
 
@@ -36,6 +37,7 @@ use rustls::{
 
 use self::anchors::Anchors;
 pub use self::listener::{ListenerCertificates, ListenerOptions};
+use self::revocation::Revocations;
 use self::server_trust::ServerTrust;
 pub use self::server_trust::{certificate_error, explain_untrusted_certificate};
 use corqtt_settings::{TlsSettings, TlsVersion};
@@ -159,13 +161,16 @@ fn clients(
     let certificates = pem::certificates(authorities)?;
     let roots = Arc::new(roots_of(authorities, &certificates)?);
     let algorithms = provider.signature_verification_algorithms;
-    let anchors = Anchors::new(roots.clone(), &certificates, algorithms);
-    let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
-    if let Some(path) = revoked {
-        let lists = revocation::lists(path)?;
-        // the revocation list covers client certificates only; intermediate CAs would need a list of their own
-        builder = builder.with_crls(lists).only_check_end_entity_revocation();
-    }
+    let revocations = match revoked {
+        Some(path) => {
+            let revocations = Revocations::read(path, algorithms)?;
+            revocations.record_expiry(path);
+            Some(revocations)
+        }
+        None => None,
+    };
+    let anchors = Anchors::new(roots.clone(), &certificates, revocations, algorithms);
+    let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
     let inner = builder.build().with_context(|| {
         format!(
             "cannot verify client certificates with {}",
@@ -180,8 +185,8 @@ fn clients(
 const INTERMEDIATES_MAX: usize = 3;
 const INTERMEDIATE_BYTES_MAX: usize = 16 * 1024;
 
-/// A client certificate verifier that refuses long chains before it verifies them, and afterwards those that their anchor
-/// may not vouch for.
+/// A client certificate verifier that refuses long chains before [`Anchors`] verifies them. rustls' own verifier checks the
+/// handshake's signature, and gives the error for a chain without a valid path.
 #[derive(Debug)]
 struct ShortChainVerifier(Arc<dyn ClientCertVerifier>, Anchors);
 
@@ -198,14 +203,22 @@ impl ClientCertVerifier for ShortChainVerifier {
     ) -> Result<ClientCertVerified, rustls::Error> {
         let bytes: usize = intermediates.iter().map(|each| each.len()).sum();
         if intermediates.len() > INTERMEDIATES_MAX || bytes > INTERMEDIATE_BYTES_MAX {
-            return Err(CertificateError::UnknownIssuer.into());
+            let cause = "its chain is too long; send at most three intermediate certificates, of 16 KiB together";
+            return Err(refusal::refuse(
+                own,
+                Some(CertificateError::UnknownIssuer),
+                cause,
+            ));
         }
-        let verified = self.0.verify_client_cert(own, intermediates, now);
-        let verified = verified.map_err(|error| diagnosis::explain_client(own, error))?;
-        let checked = self.1.check(own, intermediates, now);
-        checked
-            .map(|()| verified)
-            .map_err(diagnosis::refused_client)
+        match self.1.verify(own, intermediates, now) {
+            Ok(()) => Ok(ClientCertVerified::assertion()),
+            Err(Some(fault)) => Err(refusal::refuse(own, fault.error(), fault.cause())),
+            Err(None) => {
+                let error = self.0.verify_client_cert(own, intermediates, now).err();
+                let error = error.unwrap_or_else(|| CertificateError::UnknownIssuer.into());
+                Err(refusal::explain(own, error))
+            }
+        }
     }
 
     fn verify_tls12_signature(
@@ -216,7 +229,7 @@ impl ClientCertVerifier for ShortChainVerifier {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         self.0
             .verify_tls12_signature(message, certificate, signature)
-            .map_err(|error| diagnosis::explain_client(certificate, error))
+            .map_err(|error| refusal::explain(certificate, error))
     }
 
     fn verify_tls13_signature(
@@ -227,7 +240,7 @@ impl ClientCertVerifier for ShortChainVerifier {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         self.0
             .verify_tls13_signature(message, certificate, signature)
-            .map_err(|error| diagnosis::explain_client(certificate, error))
+            .map_err(|error| refusal::explain(certificate, error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -359,6 +372,7 @@ mod tests {
         let anchors = Anchors::new(
             roots.clone(),
             std::slice::from_ref(authority.der()),
+            None,
             algorithms,
         );
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());

@@ -12,7 +12,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_crl;
 use x509_parser::time::ASN1Time;
 
-use super::{diagnosis, issuers, pem, revocation};
+use super::revocation::Revocations;
+use super::{PROVIDER, diagnosis, issuers, pem, revocation};
 
 /// The extensions that only OpenSSL lets be critical: the four about policies, and Netscape's certificate type.
 const ALSO_CRITICAL: [&str; 5] = [
@@ -131,14 +132,26 @@ pub fn check_lists(
         );
     }
     let all = Vec::from_iter(authorities.iter().filter_map(issuers::parse));
+    // OpenSSL, as mosquitto sets it up, looks up only the client's own certificate
+    if let Ok(revocations) = Revocations::read(path, PROVIDER.signature_verification_algorithms)
+        && let Some(revoked) = all
+            .iter()
+            .find(|ca| revocations.revokes_authority(ca, &all))
+    {
+        bail!(
+            "{shown} revokes the CA {}, whose clients mosquitto admits and corqtt refuses; remove that CA",
+            revoked.subject()
+        );
+    }
     let (mut seen, now) = (Vec::new(), ASN1Time::now());
     for (_, list) in lists.iter().filter_map(|der| parse_x509_crl(der).ok()) {
         let issuer = list.issuer();
         // the newest list of a CA is its first
-        if seen.contains(&issuer.as_raw().to_vec()) {
+        let authority = (issuer.as_raw().to_vec(), revocation::key_id(&list));
+        if seen.contains(&authority) {
             continue;
         }
-        seen.push(issuer.as_raw().to_vec());
+        seen.push(authority);
         ensure!(
             list.next_update().is_none_or(|at| at >= now) && list.last_update() <= now,
             "the revocation list of {issuer} has expired or is not valid yet; renew {shown}"

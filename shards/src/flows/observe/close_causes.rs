@@ -60,7 +60,7 @@ fn of_login(reason: Option<ReasonCode>, text: &str) -> Cause {
     match reason {
         Some(ReasonCode::SERVER_UNAVAILABLE | ReasonCode::SERVER_BUSY) => Cause::LoginUnchecked,
         _ if text.starts_with(ITS_WILL) => Cause::WillForbidden,
-        _ if text == OTHER_USER => Cause::IdOfOtherUser,
+        _ if text.starts_with(OTHER_USER) => Cause::IdOfOtherUser,
         _ if text.contains("the token") => Cause::TokenRefused,
         _ if text.starts_with("the certificate") => Cause::CertificateInvalid,
         _ if text.contains("tenant") => Cause::TenantUnknown,

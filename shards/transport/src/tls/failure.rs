@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tells the common mistakes behind a failed handshake apart.
 
-use rustls::{AlertDescription, Error};
+use std::cell::Cell;
+use std::sync::Arc;
+
+use rustls::{AlertDescription, CertificateError, Error, OtherError};
 
 use super::TlsError;
 
@@ -9,6 +12,29 @@ pub(super) const SPEAKS_PROXY: &str =
     "it begins with a PROXY protocol header, and its address is not in proxy-protocol-from";
 pub(super) const SPEAKS_MQTT: &str =
     "it speaks MQTT without TLS, and this listener needs TLS: is this the right port?";
+
+thread_local! {
+    /// The last refusal of a certificate, and its text. rustls picks the alert by the error's variant, and those variants carry
+    /// no text. The verifier runs within the call to rustls that returns its error.
+    static REFUSAL: Cell<Option<(CertificateError, String)>> = const { Cell::new(None) };
+}
+
+/// The error that a verifier returns so that the client gets the alert for `error`, and the [`TlsError`] has `text`.
+#[must_use]
+pub fn explain_refusal(error: CertificateError, text: String) -> Error {
+    REFUSAL.set(Some((error.clone(), text)));
+    error.into()
+}
+
+/// Replaces an error with the text that [`explain_refusal`] has for it.
+pub(super) fn explained(error: Error) -> Error {
+    match (&error, REFUSAL.take()) {
+        (Error::InvalidCertificate(own), Some((refused, text))) if *own == refused => {
+            CertificateError::Other(OtherError(Arc::new(std::io::Error::other(text)))).into()
+        }
+        _ => error,
+    }
+}
 
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

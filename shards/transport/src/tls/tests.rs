@@ -357,11 +357,12 @@ fn a_ticket_does_not_outlive_the_authority_that_vouched_for_its_client() {
         let mut kept = ServerConfig::clone(&after.config);
         kept.ticketer = before.config.ticketer.clone();
         after.config = Arc::new(kept);
-        // once alone, and once followed by a record that fails before the ticket's certificate is checked
+        // once alone, and once followed by a bad record
         for behind in [&b""[..], b"\x17\x03\x03\0\x14aaaaaaaaaaaaaaaaaaaa"] {
             let mut pair = Pair::new(&after, &config, usize::MAX);
             pair.client.writer().write_all(b"CONNECT").expect("memory");
             pair.talk_with(behind).expect_err("its authority is gone");
+            assert_eq!(pair.client.handshake_kind(), Some(HandshakeKind::Full));
             assert_eq!(pair.plain, b"");
         }
     }

@@ -131,6 +131,9 @@ impl Part for Process {
             self.log_lines_dropped,
             "its log has dropped lines; check where it is written, or raise the level",
         );
+        for warning in corqtt_tls::expiry::list_warnings() {
+            to.warning(true, &warning);
+        }
         let now_secs = wall_ms() / 1000;
         for (file, validity) in corqtt_tls::expiry::times() {
             to.about(format!("the certificate {file}"), "system");

@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The checks of a token source that need the broker's settings beside the source's own file.
+//! The checks of a source that need the broker's settings beside the source's own file.
 
-use corqtt_settings::{AuthSettings, AuthSource, AuthWay, ExtendedSettings, ListenerSettings};
+use corqtt_settings::{
+    AuthSettings, AuthSource, AuthWay, CertificateTenant, CertificateUser, ExtendedSettings,
+    ListenerSettings,
+};
 
 use super::{SourceFile, key_of};
-use crate::source::Logins;
+use crate::source::{Logins, Users};
 
 /// How the broker's settings use one source.
 pub(crate) struct SourceUsage {
@@ -13,6 +16,10 @@ pub(crate) struct SourceUsage {
     ways: Vec<Option<AuthWay>>,
     /// One of those listeners neither names a tenant nor requires one.
     admits_without_tenant: bool,
+    /// Such a listener takes the tenant from a client's certificate.
+    admits_certificates_without_tenant: bool,
+    /// On all of those listeners, a certificate gives the user name.
+    has_only_certificate_users: bool,
 }
 
 impl SourceUsage {
@@ -26,12 +33,24 @@ impl SourceUsage {
         };
         let asking = || settings.listeners.iter().filter(asks);
         let kinds = all.sources.iter().map(|(_, each)| each.source);
+        let needs_no_tenant = |ListenerSettings { id, .. }: &ListenerSettings| {
+            !all.tenants.contains_key(id) && !all.requiring_tenant.contains(id)
+        };
+        let needs_certificate = |listener: &ListenerSettings| {
+            listener
+                .socket
+                .tls()
+                .is_some_and(|tls| tls.ca_cert.is_some())
+        };
         Self {
             has_several_token_sources: kinds.filter(|kind| *kind == AuthSource::Jwt).count() > 1,
             ways: asking().map(|listener| listener.auth).collect(),
-            admits_without_tenant: asking().any(|ListenerSettings { id, .. }| {
-                !all.tenants.contains_key(id) && !all.requiring_tenant.contains(id)
-            }),
+            admits_without_tenant: asking().any(needs_no_tenant),
+            admits_certificates_without_tenant: all.certificate_tenant != CertificateTenant::Off
+                && asking()
+                    .any(|listener| needs_certificate(listener) && needs_no_tenant(listener)),
+            has_only_certificate_users: settings.auth.certificate_user != CertificateUser::Off
+                && asking().all(needs_certificate),
         }
     }
 
@@ -41,6 +60,13 @@ impl SourceUsage {
         mut file: SourceFile,
         settings: &AuthSettings,
     ) -> Result<SourceFile, String> {
+        if self.has_only_certificate_users {
+            file.warnings
+                .retain(|warning| !warning.contains(Users::NO_USERS));
+        }
+        if self.admits_certificates_without_tenant && !file.requires_tenant {
+            file.warnings.push("certificate-tenant is set without require-tenant, so a certificate that names no tenant logs in outside all tenants; set require-tenant: true on the listener".to_owned());
+        }
         let Logins::Token(jwt) = file.source.logins() else {
             return Ok(file);
         };

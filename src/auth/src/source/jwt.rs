@@ -15,6 +15,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use corqtt_codec::namespace;
 use corqtt_port::auth::LoginKey;
 use corqtt_settings::side_file::{Block, Field};
@@ -135,7 +137,7 @@ impl Jwt {
     ) -> Result<Token, Rejection> {
         let terms = &*self.0;
         let (claims, key) = terms.claims(keys, token).map_err(|error| {
-            let refusal = Refusal::login(terms.cause(&error));
+            let refusal = Refusal::login(terms.cause(&error, token));
             match is_key_mismatch(&error) {
                 true => Rejection::UnknownKey(refusal),
                 false => Rejection::Final(refusal),
@@ -201,18 +203,38 @@ impl Jwt {
 
     /// Refuses a token that does not even claim to be of this issuer. Nothing is verified.
     fn check_claimed_issuer(&self, token: &[u8]) -> Result<(), Refusal> {
-        #[derive(serde::Deserialize)]
-        struct Claimed {
-            iss: String,
-        }
         let Some(issuers) = &self.0.validation.iss else {
             return Ok(());
         };
-        match jsonwebtoken::dangerous::insecure_decode_claims::<Claimed>(token) {
-            Ok(claimed) if issuers.contains(&claimed.iss) => Ok(()),
-            _ => Err(Refusal::login(self.0.cause(&ErrorKind::InvalidIssuer))),
+        match claimed_issuer(token) {
+            Some(issuer) if issuers.contains(&issuer) => Ok(()),
+            _ => Err(Refusal::login(
+                self.0.cause(&ErrorKind::InvalidIssuer, token),
+            )),
         }
     }
+}
+
+/// The claim `iss`, unverified.
+fn claimed_issuer(token: &[u8]) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    struct Claimed {
+        iss: String,
+    }
+    let claimed = jsonwebtoken::dangerous::insecure_decode_claims::<Claimed>(token);
+    Some(claimed.ok()?.iss)
+}
+
+/// The algorithm in a token's header, if the library does not know it.
+fn unsupported_algorithm(token: &[u8]) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    struct Header {
+        alg: String,
+    }
+    let header = token.split(|byte| *byte == b'.').next()?;
+    let Header { alg } =
+        serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
+    alg.parse::<Algorithm>().is_err().then_some(alg)
 }
 
 impl KeyOrigin {
@@ -372,7 +394,13 @@ impl Terms {
     }
 
     /// The library's own texts may quote the token.
-    fn cause(&self, error: &ErrorKind) -> String {
+    fn cause(&self, error: &ErrorKind, token: &[u8]) -> String {
+        let quoted = |text: String| format!("{:?}", format!("{text:.200}"));
+        if let Some(algorithm) = unsupported_algorithm(token).map(quoted) {
+            return format!(
+                "the token's algorithm {algorithm} is not supported; have the issuer sign with another, such as ES256 or RS256"
+            );
+        }
         let text = match error {
             ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => {
                 return missing(claim);
@@ -384,7 +412,11 @@ impl Terms {
             ErrorKind::InvalidIssuer => {
                 let issuer =
                     String::from_iter(self.validation.iss.iter().flatten().map(String::as_str));
-                return format!("the token has another issuer: its claim iss is not {issuer}");
+                let claimed = claimed_issuer(token).map(|own| format!(", but {}", quoted(own)));
+                return format!(
+                    "the token has another issuer: its claim iss is not {issuer}{}",
+                    claimed.unwrap_or_default()
+                );
             }
             _ => {
                 "the password is not a valid token; send a whole signed token, without Bearer, quotes or a newline"

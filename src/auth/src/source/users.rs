@@ -35,6 +35,9 @@ pub(crate) struct Users {
 }
 
 impl Users {
+    /// Begins the warning about a file without users.
+    pub(crate) const NO_USERS: &str = "there are no users";
+
     /// `overrides` count instead of the file's entries. `located` gets the warnings that name their own file and line.
     pub(crate) fn read(
         root: &mut Block<'_>,
@@ -79,7 +82,8 @@ impl Users {
         }
         if contents.accounts.is_empty() {
             warnings.push(format!(
-                "there are no users; add one with `corqtt passwd {} USER --acl '#=3'`, or allow anonymous clients with CORQTT_AUTH_WAY=anonymous",
+                "{}; add one with `corqtt passwd {} USER --acl '#=3'`, or allow anonymous clients with CORQTT_AUTH_WAY=anonymous",
+                Self::NO_USERS,
                 path.display()
             ));
         }

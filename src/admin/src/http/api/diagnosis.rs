@@ -187,21 +187,31 @@ impl Case<'_> {
             return;
         };
         let is_current = self.is_current(&last.at);
+        let hint = match cause_of(last) {
+            Some(Cause::IdOfOtherUser) => {
+                " The same name in another auth source is another user. To hand the client id over, run corqtt ctl kick CLIENT --end-session."
+            }
+            _ => "",
+        };
         if let Some(cause) = last.reason.strip_prefix("access: ").filter(|_| is_current) {
             let severity = if self.online().is_some() {
                 Warning
             } else {
                 Error
             };
+            let ip = &last.ip;
+            let event = match cause_of(last) {
+                Some(Cause::AccessEnded) => format!("Its connection from {ip} was closed"),
+                _ => format!("Its login from {ip} was refused"),
+            };
             let text = format!(
-                "Its login from {} was refused: {cause}.{}",
-                last.ip,
+                "{event}: {cause}.{hint}{}",
                 labelled("User", &last.username)
             );
             findings.explain(severity, "login-refused", cause_of(last), text);
         } else {
             let is_trouble = self.online().is_none() && !last.reason.starts_with(PLANNED);
-            let text = format!("Last disconnect ({}).", last.reason);
+            let text = format!("Last disconnect ({}).{hint}", last.reason);
             match is_trouble {
                 true => findings.explain(Warning, "disconnected", cause_of(last), text),
                 false => findings.add(Info, "disconnected", text),
