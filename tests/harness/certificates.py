@@ -73,12 +73,14 @@ class Authority:
             key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
         )
 
-    def _issue(self, name, use, names, starts, ends, key=None):
+    def _issue(self, name, use, names, starts, ends, key=None, extensions=()):
         key = key or ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+        builder = self._builder(subject, key.public_key(), starts, ends)
+        for extension in extensions:
+            builder = builder.add_extension(extension, critical=False)
         certificate = (
-            self._builder(subject, key.public_key(), starts, ends)
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(key_usage(signs=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage([use]), critical=False)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -96,10 +98,11 @@ class Authority:
         names = [x509.DNSName("localhost"), *(x509.IPAddress(each) for each in loopback)]
         return self._issue(name, ExtendedKeyUsageOID.SERVER_AUTH, names, -age_days * DAY, days * DAY, key)
 
-    def issue_client(self, name, *, expired=False, dns_names=None):
+    def issue_client(self, name, *, expired=False, dns_names=None, extensions=()):
         valid = (-3 * DAY, -DAY) if expired else (-DAY, 30 * DAY)
         names = [x509.DNSName(each) for each in ([name] if dns_names is None else dns_names)]
-        return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, names or [x509.RFC822Name("a@example.com")], *valid)
+        names = names or [x509.RFC822Name("a@example.com")]
+        return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, names, *valid, extensions=extensions)
 
     def change_subject(self, name, subject, raw=(b"", b"")):
         """Issues `name` again. `raw` replaces bytes by as many others, for a subject that the library would not write."""

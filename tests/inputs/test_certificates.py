@@ -150,6 +150,12 @@ def test_a_client_certificate_of_version_1_is_logged_with_the_command(tmp_path, 
     broker.await_line("connection refused", "version 3 is required", "openssl x509 -req")
 
 
+def log_in(broker, authority, name):
+    opened = authority.context(name).wrap_socket(broker.endpoint.connect(), server_hostname="localhost")
+    with contextlib.closing(Wire(None, V5, opened)) as wire:
+        wire.connect()
+
+
 @pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)
 def test_the_newest_revocation_list_counts(spawn, authority, order):
     for name in ("good", "lost"):
@@ -159,21 +165,32 @@ def test_the_newest_revocation_list_counts(spawn, authority, order):
     block = listener("mtls", authority)
     block["tls"]["crl"] = str(authority.file("crl.pem"))
     broker = spawn(listeners=[("mtls", block)])
-
-    def log_in(name):
-        opened = authority.context(name).wrap_socket(broker.endpoint.connect(), server_hostname="localhost")
-        with contextlib.closing(Wire(None, V5, opened)) as wire:
-            wire.connect()
-
-    log_in("good")
+    log_in(broker, authority, "good")
     with pytest.raises(ssl.SSLError, match="REVOKED"):
-        log_in("lost")
+        log_in(broker, authority, "lost")
 
 
 def distribution_point(uri):
     names = uri and [x509.UniformResourceIdentifier(uri)]
     flags = {"only_contains_ca_certs": False, "indirect_crl": False, "only_contains_attribute_certs": False}
     return x509.IssuingDistributionPoint(names, None, only_contains_user_certs=True, only_some_reasons=None, **flags)
+
+
+def test_a_partitioned_list_covers_only_its_own_certificates(spawn, authority):
+    for name, part in {"good": "a", "lost": "a", "other": "b", "unlisted": "c"}.items():
+        point = x509.DistributionPoint([x509.UniformResourceIdentifier(f"http://ca.example/{part}")], None, None, None)
+        authority.issue_client(name, extensions=[x509.CRLDistributionPoints([point])])
+    authority.revoke("lost", file="a.pem", age_days=2, extensions=[distribution_point("http://ca.example/a")])
+    authority.revoke(file="b.pem", extensions=[distribution_point("http://ca.example/b")])
+    block = listener("mtls", authority)
+    block["tls"]["crl"] = str(authority.join("lists", "a", "b"))
+    broker = spawn(listeners=[("mtls", block)])
+    for name in ("good", "other"):
+        log_in(broker, authority, name)
+    for name, cause in {"lost": "it is revoked", "unlisted": "no revocation list"}.items():
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            log_in(broker, authority, name)
+        broker.await_line(f"CN={name}", cause)
 
 
 @pytest.mark.parametrize(

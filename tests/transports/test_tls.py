@@ -7,6 +7,7 @@ import ssl
 
 import pytest
 
+from bridges.operator import await_problem
 from harness import V5, Deadline, certificates, unique
 from harness.broker import run_to_end
 from harness.transport import listener
@@ -266,6 +267,7 @@ def test_the_clients_of_a_revoked_ca_are_refused(serve, own, trusted):
 def test_an_expired_list_stays_in_use_with_a_warning(serve, own):
     broker = serve(own, "mtls", crl=own.revoke("revoked", age_days=40))
     broker.await_line("a revocation list in", "crl.pem expired on 20")
+    await_problem(broker, "crl.pem expired on 20")
     assert refusal(broker, own.context("revoked")) == "SSLV3_ALERT_CERTIFICATE_REVOKED"
     is_welcome(broker, own.context("client"))
 

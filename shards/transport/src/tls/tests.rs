@@ -8,7 +8,8 @@ use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{
-    AlertDescription, ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion,
+    AlertDescription, ClientConfig, ClientConnection, HandshakeKind, RootCertStore,
+    SupportedProtocolVersion,
 };
 
 use super::*;
