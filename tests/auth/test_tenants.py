@@ -211,7 +211,8 @@ def test_the_diagnosis_of_a_device_that_moves_to_a_token(spawn, operator, tmp_pa
     (tmp_path / "secret").write_text(SECRET)
     users = UsersFile()
     users.put("ann", "old", {}, True)
-    settings = settings_with(tmp_path, tokens=("jwt", {"secret-file": str(tmp_path / "secret")}), passwords=("file", users.settings))
+    tokens = ("jwt", {"secret-file": str(tmp_path / "secret")})
+    settings = settings_with(tmp_path, tokens=tokens, passwords=("file", users.settings))
     broker = spawn(conf=yaml.safe_dump(settings | {"dashboard": operator.settings["dashboard"]}))
     api = bearer(broker, operator.token)
     for password, options, reason in (("old", persistent(V5), ACCEPTED), (token(), {}, NOT_AUTHORIZED)):
