@@ -38,10 +38,12 @@ class Authority:
         builder = issuer._builder(self._subject, self._key.public_key(), min(-age_days, days - 1) * DAY, days * DAY)
         for extension in [constraints(), key_usage(signs=True)] if extensions is None else extensions:
             builder = builder.add_extension(extension, critical=True)
-        self.ca = self._write(f"{file}.pem", pem(builder.sign(issuer._key, hashes.SHA256())))
+        certificate = builder.sign(issuer._key, hashes.SHA256())
+        self.ca = self._write(f"{file}.pem", pem(certificate))
         if extensions is not None:
             self._write_key(file, self._key)
         self._issued = {}
+        issuer._issued[file] = certificate
 
     def _builder(self, subject, public_key, starts, ends):
         now = datetime.datetime.now(datetime.timezone.utc)
@@ -71,12 +73,14 @@ class Authority:
             key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
         )
 
-    def _issue(self, name, use, names, starts, ends, key=None):
+    def _issue(self, name, use, names, starts, ends, key=None, extensions=()):
         key = key or ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+        builder = self._builder(subject, key.public_key(), starts, ends)
+        for extension in extensions:
+            builder = builder.add_extension(extension, critical=False)
         certificate = (
-            self._builder(subject, key.public_key(), starts, ends)
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(key_usage(signs=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage([use]), critical=False)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -94,10 +98,11 @@ class Authority:
         names = [x509.DNSName("localhost"), *(x509.IPAddress(each) for each in loopback)]
         return self._issue(name, ExtendedKeyUsageOID.SERVER_AUTH, names, -age_days * DAY, days * DAY, key)
 
-    def issue_client(self, name, *, expired=False, dns_names=None):
+    def issue_client(self, name, *, expired=False, dns_names=None, extensions=()):
         valid = (-3 * DAY, -DAY) if expired else (-DAY, 30 * DAY)
         names = [x509.DNSName(each) for each in ([name] if dns_names is None else dns_names)]
-        return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, names or [x509.RFC822Name("a@example.com")], *valid)
+        names = names or [x509.RFC822Name("a@example.com")]
+        return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, names, *valid, extensions=extensions)
 
     def change_subject(self, name, subject, raw=(b"", b"")):
         """Issues `name` again. `raw` replaces bytes by as many others, for a subject that the library would not write."""
@@ -110,8 +115,8 @@ class Authority:
         der = made.public_bytes(serialization.Encoding.DER).replace(*raw).replace(made.signature, signature)
         self._write(f"{name}.pem", ssl.DER_cert_to_PEM_cert(der).encode())
 
-    def revoke(self, *names, file="crl.pem", age_days=1):
-        """Writes the list of revoked certificates, with just these names on it."""
+    def revoke(self, *names, file="crl.pem", age_days=1, extensions=()):
+        """Writes the list of revoked certificates, with just these names on it. `extensions` are critical."""
         now = datetime.datetime.now(datetime.timezone.utc)
         builder = (
             x509.CertificateRevocationListBuilder()
@@ -121,6 +126,8 @@ class Authority:
             .add_extension(x509.CRLNumber(1), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
+        for extension in extensions:
+            builder = builder.add_extension(extension, critical=True)
         for name in names:
             entry = x509.RevokedCertificateBuilder().serial_number(self._issued[name].serial_number)
             builder = builder.add_revoked_certificate(entry.revocation_date(now - DAY).build())
