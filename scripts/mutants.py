@@ -122,8 +122,8 @@ MUTANTS = {
     ),
     "MQTT5-4.13.1-1": (
         "shards/src/flows/net/decode.rs",
-        "Why::Malformed(error));\n        self.connections.close_soon(slot, close);",
-        "Why::Malformed(error));\n        drop(close);",
+        "Why::Malformed(error, detail));\n        self.connections.close_soon(slot, close);",
+        "Why::Malformed(error, detail));\n        drop(close);",
         FORBIDDEN + "::test_forbidden_packet_ends_the_connection",
     ),
     "MQTT5-4.3.1-1": (

@@ -64,6 +64,27 @@ def test_a_command_topic_on_which_nothing_has_come_is_no_warning(spawn, connect)
     assert Api(broker).get("/api/v1/causes")["items"] == []
 
 
+def test_a_filter_in_another_syntax_is_mistyped_and_one_of_sparkplug_is_not(spawn, connect):
+    broker = spawn()
+    hints = {
+        "devices/*": "not *",
+        "devices/+": "one level",
+        "t/a,devices/s1/temp": "comma",
+        "$queue/devices/#": "$share/GROUP/",
+        "$shared/g/devices/#": "$share/GROUP/",
+    }
+    healthy = ["spBv1.0/g/DDATA/#", "spBv1.0/g/NCMD/n", "devices/s1/command/+"]
+    names = {topic_filter: f"c{number}" for number, topic_filter in enumerate([*hints, *healthy])}
+    for topic_filter, name in names.items():
+        connect(broker, name, topic_filter)
+    publisher = connect(broker, "publisher", "quiet")
+    for topic in ("devices/s1/temp", "spBv1.0/g/NDATA/n", "spBv1.0/g/DCMD/n", "devices/s1/command/7/reply"):
+        publisher.publish(topic, qos=1)
+    for topic_filter, hint in hints.items():
+        assert hint in causes(broker, names[topic_filter])["mistyped-filter"]
+    assert [note["count"] for note in Api(broker).get("/api/v1/causes")["items"]] == [len(hints)]
+
+
 def test_messages_that_have_expired(spawn, connect):
     broker = spawn()
     leave(connect(broker, "c", **wire.persistent(V5)))

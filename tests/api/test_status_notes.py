@@ -37,6 +37,9 @@ class Operator:
     def await_note(self, cause, count=1):
         return eventually(self.notes, lambda notes: cause in notes and notes[cause]["count"] >= count, cause)[cause]
 
+    def why(self, name):
+        return " ".join(of["text"] for of in self.api.get("/api/v1/client", id=name)["findings"])
+
     def await_closed(self, refused, ended):
         names = ("corqtt_connections_refused_total", "corqtt_connections_closed_total")
         eventually(lambda: [self.node.metric(name) for name in names], [refused, ended].__eq__, "all have ended")
@@ -136,6 +139,7 @@ def test_one_misconfigured_device_is_named_by_status_and_by_why(start, devices):
     refused_subscription(devices.connect(node, "curious"), "office/#")
     devices.connect(node, "camera").send(packets.publish(V5, "plant/picture", bytes(5000)))
     devices.connect(node, "wild").send(packets.publish(V5, "plant/+/state"))
+    devices.connect(node, "rude").send(packets.subscribe(V5, 1, ("plant/#/state", 0)))
     devices.connect(node, "spy", "plant/+/secret", username="reader")
     devices.connect(node, "mistyped", "plant/sensros/#")
     leave(devices.connect(node, "hopeful", "plant/news", block=None))
@@ -155,7 +159,8 @@ def test_one_misconfigured_device_is_named_by_status_and_by_why(start, devices):
         "publish-denied": "stray",
         "subscription-denied": "curious",
         "packet-too-large": "camera",
-        "protocol-error": "wild",
+        "topic-invalid": "wild",
+        "protocol-error": "rude",
         "read-denied": "spy",
         "mistyped-filter": "mistyped",
         "session-not-kept": "hopeful",
@@ -175,6 +180,60 @@ def test_one_misconfigured_device_is_named_by_status_and_by_why(start, devices):
             assert any(step and notes[cause]["text"].endswith(step) for step in steps), (cause, findings)
     assert '"office/door", rule "no rule matches"' in notes["publish-denied"]["examples"][0]["text"]
     assert SECRET.decode() not in said
+
+
+def test_a_refused_packet_is_described(start, devices):
+    node, operator = start({"options": {"capabilities": {"maximum-packet-size": 4096}}})
+    picture = packets.publish(V5, "plant/picture", bytes(5000))
+    devices.connect(node, "camera").send(picture)
+    devices.connect(node, "wild").send(packets.publish(V5, "plant/+/state"))
+    devices.connect(node, "boastful", version=V311).publish("$SYS/mine", qos=1)
+    for cause, name, words in [
+        ("packet-too-large", "camera", f"{len(picture)} bytes; the limit is 4096"),
+        ("topic-invalid", "wild", 'topic "plant/+/state"'),
+        ("publish-reserved", "boastful", '"$SYS/mine"'),
+    ]:
+        assert words in operator.await_note(cause)["examples"][0]["text"]
+        assert words in operator.why(name) and "users acl" not in operator.why(name)
+
+
+def test_twins_are_shown_with_both_addresses_and_a_sleeper_with_one(start, devices):
+    node, operator = start()
+    for name, sources in {"twin": ["127.0.0.8", "127.0.0.9"] * 2, "sleeper": ["127.0.0.7"] * 4}.items():
+        for source in sources:
+            wire = devices.enter_context(contextlib.closing(packets.Wire(node, V5, source=source)))
+            wire.connect(name, username="device", password=SECRET)
+            wire.subscribe("plant/news", 0)
+    note = operator.await_note("duplicate-id", 6)
+    addresses = {of["id"]: {of["address"], of["other_address"]} for of in note["examples"]}
+    assert addresses == {"twin": {"127.0.0.8", "127.0.0.9"}, "sleeper": {"127.0.0.7", ""}}
+    assert "deep sleep" in note["text"] and "deep sleep" in operator.why("sleeper")
+    assert "It also connects from 127.0.0.9" in operator.why("twin")
+
+
+def test_a_note_hides_the_name_of_an_unknown_user_and_says_that_there_are_more_clients(start, devices):
+    node, operator = start()
+    for _ in range(3):
+        devices.attempt(node, "swapped", username=SECRET.decode(), password=b"device")
+        devices.attempt(node, "nameless", username=None, password=None)
+    assert not operator.await_note("login-refused", 6)["has_more"]
+    said = operator.ctl.run("status", status=None).stdout
+    assert '"swapped"' in said and SECRET.decode() not in said and "it sends no user name" in said
+    assert "It sent no user name" in operator.why("nameless")
+    for number in range(4):
+        devices.attempt(node, f"forgetful-{number}", password=b"old")
+    operator.await_note("login-refused", 10)
+    assert "\n  and more clients\n" in operator.ctl.run("status", status=None).stdout
+
+
+def test_a_session_that_an_operator_ends_leaves_no_note(start, devices):
+    node, operator = start()
+    for name in ("retired", "amnesiac"):
+        leave(devices.connect(node, name, "plant/news"))
+    devices.connect(node, "publisher").publish("plant/news", qos=1)
+    operator.api.delete("/api/v1/client/session", id="retired")
+    devices.connect(node, "amnesiac", clean=True)
+    assert [of["id"] for of in operator.await_note("session-ended")["examples"]] == ["amnesiac"]
 
 
 def test_a_healthy_fleet_raises_nothing(start, devices):
@@ -260,6 +319,12 @@ def test_a_tenant_is_told_of_its_own_clients_only(spawn, tmp_path, devices):
     assert counts == {"login-refused": 3, "publish-denied": 1}
     said = operator.ctl.run("status", "--tenant=acme", status=None).stdout
     assert '"acme-valve"' in said and 'at "office/acme"' in said and "bolt" not in said
+    operator.api.put("/api/v1/tenants/bolt", {"quotas": {"connections": 1}})
+    devices.attempt(operator.node, "bolt-second", username="bolt")
+    quota = "the tenant bolt has reached its quota"
+    eventually(lambda: operator.ctl.run("status", "--tenant=bolt", status=None).stdout, lambda said: quota in said, quota)
+    assert quota not in operator.ctl.run("status", "--tenant=acme", status=None).stdout
+    assert "there is no tenant acm;" in operator.ctl.run("status", "--tenant=acm", status=5).stderr
 
 
 @pytest.mark.full

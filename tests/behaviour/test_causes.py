@@ -111,14 +111,14 @@ def test_who_is_not_authorized_need_not_know(spawn, wire):
         (sends(packet(0)), f'{MALFORMED}a packet type that does not exist in this protocol version"'),
         (
             lambda client: client.send(publish(client.version, "a/#")),
-            f'{MALFORMED}a topic name is empty or has wildcards"',
+            f'{MALFORMED}a topic name is empty or has wildcards (topic \\"a/#\\")"',
         ),
         (
             sends(packet(PUBREL, 0, b"\0\1")),
             f'{MALFORMED}the flags of a fixed header are not those of its packet type"',
         ),
         (sends(b"\x30\xff\xff\xff\xff"), f'{MALFORMED}the remaining length of a packet is malformed"'),
-        (sends(b"\x30\xff\xff\xff\x7f"), f'{MALFORMED}a packet is larger than the maximum packet size"'),
+        (sends(b"\x30\xff\xff\xff\x7f"), f'{MALFORMED}a packet is larger than the maximum packet size (268435460 bytes; '),
         (
             lambda client: client.send(publish(client.version, "a", qos=1, pid=0)),
             f'{MALFORMED}a packet identifier of 0"',

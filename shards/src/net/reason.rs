@@ -64,7 +64,7 @@ impl Close {
             (_, Some(ReasonCode::KEEP_ALIVE_TIMEOUT)) => "keepalive_timeout",
             (_, Some(code)) => return code.name().replace('-', "_").into(),
             (Why::Limit(_), None) => "quota_exceeded",
-            (Why::Broker(_) | Why::Malformed(_), None) => "unspecified_error",
+            (Why::Broker(_) | Why::Malformed(..), None) => "unspecified_error",
         })
     }
 }
@@ -82,8 +82,8 @@ pub(crate) enum Why {
     Denied(Box<Denial>),
     /// The broker ended it because of a limit, which has been logged already.
     Limit(Limited),
-    /// Malformed or forbidden bytes.
-    Malformed(corqtt_codec::DecodeError),
+    /// Malformed or forbidden bytes, and for operators the offending topic or size.
+    Malformed(corqtt_codec::DecodeError, Option<Box<str>>),
     /// Reading or writing failed.
     Transport(Errno),
     /// A layer below MQTT, such as TLS or WebSocket, has failed.
@@ -111,7 +111,7 @@ impl Why {
         match self {
             Self::Broker(text) => Some((*text).into()),
             Self::Limit(limit) => Some(limit.name().into()),
-            Self::Malformed(error) => Some(error.to_string().into()),
+            Self::Malformed(error, _) => Some(error.to_string().into()),
             Self::Disconnected(_)
             | Self::Client(_)
             | Self::Denied(_)
@@ -132,7 +132,12 @@ impl std::fmt::Display for Why {
             Self::Broker(text) => write!(f, "broker: {text}"),
             Self::Denied(denial) => write!(f, "access: {}", denial.cause),
             Self::Limit(limit) => write!(f, "limit: {}", limit.name()),
-            Self::Malformed(error) => write!(f, "client sent a malformed packet: {error}"),
+            Self::Malformed(error, detail) => {
+                write!(f, "client sent a malformed packet: {error}")?;
+                detail
+                    .iter()
+                    .try_for_each(|detail| write!(f, " ({detail})"))
+            }
             Self::Transport(errno) => write!(f, "connection: {errno}"),
             Self::Layers(error) => error.fmt(f),
         }

@@ -71,6 +71,8 @@ pub struct AffectedClient {
     pub id: CompactString,
     pub username: CompactString,
     pub address: Option<IpAddr>,
+    /// The last one that differed from `address`.
+    pub other_address: Option<IpAddr>,
     pub count: u64,
     pub ms_ago: u64,
     /// Of the last time, such as the topic and the deciding rule.
@@ -82,7 +84,9 @@ impl AffectedClient {
         self.tenant = victim.namespace.map_or("", namespace::tenant).into();
         self.id = shortened(victim.id).into();
         self.username = shortened(victim.username).into();
-        self.address = victim.address;
+        if self.address != victim.address {
+            self.other_address = std::mem::replace(&mut self.address, victim.address);
+        }
         self.detail.clear();
         // writing to a string cannot fail
         let _ = write!(self.detail, "{detail}");
@@ -158,6 +162,7 @@ impl Tally {
         if let Some((key, window, client)) = self.place_for(event) {
             (*key, *window) = (event.key, event.of_victim);
             client.describe(event.victim, event.detail);
+            client.other_address = None;
         }
     }
 

@@ -8,6 +8,8 @@ use crate::limited::Limited;
 use crate::mqtt::problems::ProblemKind;
 
 const FIVE_MINUTES_MS: u64 = 300_000;
+/// The only topics below `$SYS` that an access rule can open to a client.
+const BRIDGE_STATES: &str = "$SYS/broker/connection/";
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// What the count of a cause counts.
@@ -239,14 +241,17 @@ causes! {
         "check the nodes and their stores with corqtt ctl nodes";
 
     DuplicateId "duplicate-id", Disconnects, PerClient(3),
-        "another connection keeps taking the client id over",
-        "give each device and each process its own client id";
+        "another connection keeps taking the client id over: two devices or processes share it, or one reconnects without closing its old connection, as after deep sleep",
+        "if there are two, give each its own client id; if there is one, have it send DISCONNECT before it sleeps or reconnects";
     PacketTooLarge "packet-too-large", Disconnects, Once,
         "the client sends a packet above maximum-packet-size",
         "send smaller messages, or raise mqtt.options.capabilities.maximum-packet-size";
+    TopicInvalid "topic-invalid", Disconnects, Once,
+        "the client publishes to a topic that is empty or has + or #, which only a subscription may have",
+        "have it publish to one topic without wildcards";
     ProtocolError "protocol-error", Disconnects, Once,
-        "the client breaks the protocol, for example with a wildcard in a topic or a misplaced one in a filter",
-        "corqtt ctl trace CLIENT shows the packet that the client must not send";
+        "the client breaks the protocol, for example with a misplaced wildcard in a filter",
+        "correct what the reason names; corqtt ctl trace CLIENT shows the packets that can be decoded";
     Unsupported "not-supported", Disconnects, Once,
         "the client uses a version or feature that the broker's settings rule out",
         "change the client, or that setting";
@@ -275,6 +280,9 @@ causes! {
     PublishDenied "publish-denied", Publishes, Once,
         "denied by its access rules",
         "correct the topic, or allow it with corqtt ctl users acl";
+    PublishReserved "publish-reserved", Publishes, Once,
+        "only the broker publishes below $SYS, whatever the access rules say",
+        "have the client publish to a topic outside $SYS";
     PublishOverQuota "publish-over-quota", Publishes, Once,
         "a queue, the store, a tenant's quota or another limit of the broker is full",
         "check corqtt ctl clients --sort queue, corqtt ctl tenants and the limits on retained messages";
@@ -319,7 +327,7 @@ causes! {
         "expired before it could be sent",
         "bring the subscriber back sooner, or raise the Message Expiry Interval or maximum-message-expiry-interval";
     SessionEnded "session-ended", Discards, Once,
-        "the session expired, or was ended by a Clean Start or an operator, while messages were queued",
+        "the session expired, or was ended by a Clean Start, while messages were queued",
         "if the client needs them, turn Clean Start off, and make its Session Expiry Interval longer than its absences";
     OfflineQos0 "offline-qos-0", Discards, Repeated,
         "QoS 0 is not queued for an offline client",
@@ -376,12 +384,17 @@ impl Cause {
         })
     }
 
-    /// `kind` is the name of a [`ProblemKind`].
+    /// `kind` is the name of a [`ProblemKind`], and `topic` is as the client writes it.
     #[must_use]
-    pub fn of_problem(kind: &str, reason: &str) -> Option<Self> {
+    pub fn of_problem(kind: &str, reason: &str, topic: &str) -> Option<Self> {
         let [denied, over_quota, invalid] = if kind == ProblemKind::PublishRefused.name() {
+            let is_reserved = corqtt_topics::is_system(topic) && !topic.starts_with(BRIDGE_STATES);
             [
-                Self::PublishDenied,
+                if is_reserved {
+                    Self::PublishReserved
+                } else {
+                    Self::PublishDenied
+                },
                 Self::PublishOverQuota,
                 Self::PublishInvalid,
             ]

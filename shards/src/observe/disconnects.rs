@@ -58,7 +58,7 @@ impl Disconnects {
         at_ms: u64,
     ) {
         let records = match why {
-            Why::Denied(_) | Why::Broker(_) | Why::Malformed(_) => &mut self.faults,
+            Why::Denied(_) | Why::Broker(_) | Why::Malformed(..) => &mut self.faults,
             _ => &mut self.others,
         };
         self.serial += 1;

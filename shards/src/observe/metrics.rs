@@ -159,7 +159,7 @@ impl Metrics {
             Why::Transport(_) => BY_TRANSPORT,
             Why::Layers(error) => error.layer(),
             Why::Limit(limit) => limit.name(),
-            Why::Malformed(error) => error.reason().name(),
+            Why::Malformed(error, _) => error.reason().name(),
             Why::Broker(_) | Why::Denied(_) => {
                 close.reason.map_or(BY_BROKER, |reason| reason.name())
             }

@@ -86,7 +86,7 @@ impl Shard {
             if let Some(session) = self.sessions.find(client_id)
                 && self.login_key(session) == Some(&deleted)
             {
-                self.drop_session(session);
+                self.drop_unwanted_session(session);
             }
             admitted.replacing = Replacing::Done;
         }

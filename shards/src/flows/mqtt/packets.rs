@@ -42,7 +42,7 @@ impl Shard {
         let publish = match decode_publish(frame, self.connections[slot].version) {
             Ok(publish) => publish,
             Err(error) => {
-                self.malformed(slot, error);
+                self.refuse_malformed_publish(slot, error, frame);
                 return size;
             }
         };

@@ -105,22 +105,33 @@ impl Shard {
     /// Ends a session with its subscriptions and queue, and publishes a will that it still has. Retained messages are no
     /// part of it `[MQTT-3.1.2-7]`.
     pub(crate) fn end_session(&mut self, session: SessionSlot) {
+        self.record_ended_queue(session);
+        self.end_unwanted_session(session);
+    }
+
+    /// As [`Shard::end_session`], without a note on the lost queue: an operator has asked for this.
+    pub(crate) fn end_unwanted_session(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if slot.is_held || slot.number > 0 {
             let (client_id, number) = (slot.client_id(), slot.number);
             self.cluster.send(ToCluster::Ended { client_id, number });
         }
-        self.drop_session(session);
+        self.drop_unwanted_session(session);
     }
 
     /// As [`Shard::end_session`], without telling the cluster.
     pub(crate) fn drop_session(&mut self, session: SessionSlot) {
+        self.record_ended_queue(session);
+        self.drop_unwanted_session(session);
+    }
+
+    /// As [`Shard::end_unwanted_session`], without telling the cluster.
+    pub(crate) fn drop_unwanted_session(&mut self, session: SessionSlot) {
         self.trace_decision(session, "session-ended", "", |shard| {
             format!("queued={}", shard.sessions[session].session.queue_len())
         });
         if !is_segment_id(self.sessions[session].session.client_id()) {
             self.report_session_ended(session);
-            self.record_ended_queue(session);
         }
         self.remove_session(session);
     }

@@ -3,13 +3,16 @@
 
 use bytes::Bytes;
 use corqtt_codec::packet_type::{CONNECT, PUBLISH};
-use corqtt_codec::{DecodeError, Frame, ReasonCode, Version, any_frame_len, check_first, frame_of};
+use corqtt_codec::{
+    DecodeError, ErrorKind, Frame, ReasonCode, Version, any_frame_len, check_first, frame_of,
+};
 use corqtt_transport::{Carry, proxy};
 
 use crate::event_loop::budget::WORK_PER_CLOCK_READ;
 use crate::flows::mqtt::acks::PUBACK_FIRST;
 use crate::flows::net::read::{BYTES_PER_WORK, PROGRESS_BYTES};
 use crate::limited::Limited;
+use crate::mqtt::problems::shortened;
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
@@ -54,6 +57,12 @@ fn instead_of_connect(bytes: &[u8]) -> Option<&'static str> {
     } else {
         Some(NOT_CONNECT)
     }
+}
+
+/// The topic of a PUBLISH, valid or not.
+fn topic_of(frame: Frame<'_>) -> Option<&str> {
+    let (length, rest) = frame.body.split_first_chunk()?;
+    str::from_utf8(rest.get(..usize::from(u16::from_be_bytes(*length)))?).ok()
 }
 
 impl Shard {
@@ -139,7 +148,7 @@ impl Shard {
                 Ok(Some(next)) => next,
                 Ok(None) => return self.check_incomplete(slot, bytes, used),
                 Err(error) => {
-                    self.malformed(slot, error);
+                    self.refuse_frame(slot, error, &bytes[used..], limit);
                     return Decoded::Gone;
                 }
             };
@@ -255,10 +264,40 @@ impl Shard {
 
     /// Closes a connection that has sent a malformed or too large packet. An admitted 5.0 client is told the reason code.
     pub(crate) fn malformed(&mut self, slot: ConnectionSlot, error: DecodeError) {
+        self.close_malformed(slot, error, None);
+    }
+
+    /// As [`Self::malformed`], with the size of a packet above `limit`.
+    #[cold]
+    fn refuse_frame(&mut self, slot: ConnectionSlot, error: DecodeError, input: &[u8], limit: u32) {
+        let size = any_frame_len(input).filter(|_| error.kind == ErrorKind::PacketTooLarge);
+        let detail = size.map(|size| format!("{size} bytes; the limit is {limit}").into());
+        self.close_malformed(slot, error, detail);
+    }
+
+    /// As [`Self::malformed`], with the topic of a PUBLISH if that is the fault. A trace cannot show such a packet.
+    #[cold]
+    pub(crate) fn refuse_malformed_publish(
+        &mut self,
+        slot: ConnectionSlot,
+        error: DecodeError,
+        frame: Frame<'_>,
+    ) {
+        let topic = topic_of(frame).filter(|_| error.kind == ErrorKind::TopicName);
+        let detail = topic.map(|topic| format!("topic {:?}", shortened(topic)).into());
+        self.close_malformed(slot, error, detail);
+    }
+
+    fn close_malformed(
+        &mut self,
+        slot: ConnectionSlot,
+        error: DecodeError,
+        detail: Option<Box<str>>,
+    ) {
         if error.reason() == ReasonCode::PACKET_TOO_LARGE {
             self.limited_client(Limited::PacketSize, slot);
         }
-        let close = Close::with_reason(error.reason(), Why::Malformed(error));
+        let close = Close::with_reason(error.reason(), Why::Malformed(error, detail));
         self.connections.close_soon(slot, close);
     }
 }

@@ -144,7 +144,7 @@ impl Shard {
         let Some(problem) = problems.find(|of| of.kind == kind && of.reason == reason) else {
             return;
         };
-        if let Some(cause) = Cause::of_problem(kind.name(), reason) {
+        if let Some(cause) = Cause::of_problem(kind.name(), reason, &problem.topic) {
             let mut victim = victim_of(slot, &self.connections);
             // a client that leaves its id to the broker has another one with each connection
             if slot.has_assigned_id {

@@ -34,6 +34,8 @@ const SHORT_CONNECTION_MS: u64 = 10_000;
 /// The filters of one client that are looked at, and those of a shard that are checked for typing errors.
 const CLIENT_FILTERS_MAX: usize = 4;
 const UNMATCHED_FILTERS_MAX: usize = 32;
+/// How an auth provider refuses a name that it does not have.
+const UNKNOWN_USER: &str = "unknown user";
 
 /// What a shard knows of the clients of one tenant, or of all clients.
 #[doc(hidden)]
@@ -153,10 +155,17 @@ impl Shard {
         if let Some(tenant) = &of_listener {
             victim.namespace = Some(tenant.namespace());
         }
+        let is_unknown = matches!(why, Why::Denied(denial) if denial.cause.ends_with(UNKNOWN_USER));
+        // an unknown name may be a password in the wrong field, and the notes are on many screens
+        let remark = match is_unknown.then(|| std::mem::take(&mut victim.username)) {
+            Some("") => " (it sends no user name)",
+            Some(_) => " (the name may be a password, so only corqtt ctl why and the log show it)",
+            None => "",
+        };
         let listener = self.config.listeners.get(usize::from(connection.listener));
         let detail = fmt::from_fn(|f| match listener.filter(|_| names.id.is_empty()) {
-            Some(listener) => write!(f, "listener {}: {why}", listener.id),
-            None => why.fmt(f),
+            Some(listener) => write!(f, "listener {}: {why}{remark}", listener.id),
+            None => write!(f, "{why}{remark}"),
         });
         let causes = self.operators.causes_mut();
         causes.record((cause, 1), &victim, &detail, self.now.mono_ms);
@@ -196,7 +205,7 @@ impl Shard {
     pub(crate) fn record_ended_queue(&mut self, session: SessionSlot) {
         let state = &self.sessions[session].session;
         let queued = state.queue_len() as u64;
-        if queued > 0 && state.is_persistent() {
+        if queued > 0 && state.is_persistent() && !is_segment_id(state.client_id()) {
             self.record_session_cause(Cause::SessionEnded, queued, session, &"");
         }
     }

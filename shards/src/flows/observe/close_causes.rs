@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the cause for the end of a connection.
 
-use corqtt_codec::ReasonCode;
+use corqtt_codec::{ErrorKind, ReasonCode};
 use corqtt_transport::TransportError;
 use corqtt_transport::tls::HandshakeFailure;
 
@@ -26,7 +26,10 @@ pub(crate) fn cause_of(close: &Close, was_live: bool) -> Option<Cause> {
         Why::Disconnected(_) | Why::Client(_) | Why::Transport(_) => return None,
         Why::Layers(error) => of_handshake(error),
         Why::Limit(limit) => return Cause::of_limit(*limit),
-        Why::Malformed(error) => match error.reason() {
+        Why::Malformed(error, _) if was_live && error.kind == ErrorKind::TopicName => {
+            Cause::TopicInvalid
+        }
+        Why::Malformed(error, _) => match error.reason() {
             ReasonCode::PACKET_TOO_LARGE => Cause::PacketTooLarge,
             _ if was_live => Cause::ProtocolError,
             _ => Cause::NotMqtt,

@@ -165,7 +165,7 @@ impl Shard {
         }
         // A clean session has ended with its connection.
         if let Some(session) = self.sessions.find(client_id) {
-            self.end_session(session);
+            self.end_unwanted_session(session);
         }
         self.respond_when_durable(caller);
     }

@@ -44,7 +44,7 @@ impl Shard {
             let found = shard.describe_offline(session, !pruning.ends_them, cost);
             if pruning.ends_them && !found.is_moving {
                 cost.add(END_COST + found.messages as usize / MESSAGES_PER_COST, 0);
-                shard.end_session(session);
+                shard.end_unwanted_session(session);
             }
             scanned.matched += 1;
             scanned.rows.push(found);

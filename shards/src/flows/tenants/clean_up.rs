@@ -132,7 +132,7 @@ impl Shard {
             if self.groups.is_segment(session) {
                 self.empty_segment(session);
             }
-            self.end_session(session);
+            self.end_unwanted_session(session);
         }
         ends || connection != ConnectionSlot::NONE
     }

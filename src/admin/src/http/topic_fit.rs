@@ -4,6 +4,11 @@
 use corqtt_codec::{TopicFilter, TopicName};
 use serde::{Deserialize, Serialize};
 
+/// The message types of Sparkplug, some of which differ in one letter.
+const SPARKPLUG_TYPES: [&str; 8] = [
+    "NBIRTH", "NDEATH", "NDATA", "NCMD", "DBIRTH", "DDEATH", "DDATA", "DCMD",
+];
+
 /// How close a filter comes to the topics that were published.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Fit {
@@ -14,9 +19,16 @@ pub(crate) enum Fit {
 }
 
 pub(super) fn fit(filter: &str, topic: &str) -> Option<Fit> {
-    let filter = TopicFilter::parse(filter).ok()?;
-    if filter.matches(TopicName::parse(topic).ok()?) {
+    let (filter, name) = (
+        TopicFilter::parse(filter).ok()?,
+        TopicName::parse(topic).ok()?,
+    );
+    if filter.matches(name) {
         return Some(Fit::Matches);
+    }
+    let matches = |meant: &String| TopicFilter::parse(meant).is_ok_and(|meant| meant.matches(name));
+    if misread_syntax(filter.filter()).is_some_and(|(meant, _)| meant.iter().any(matches)) {
+        return Some(Fit::NearMiss(topic.to_owned()));
     }
     // wildcards leave out the `$` topics by design
     if topic.starts_with('$') && filter.filter().starts_with(['#', '+']) {
@@ -39,6 +51,39 @@ pub(super) fn fit(filter: &str, topic: &str) -> Option<Fit> {
     }
 }
 
+/// The filters that were probably meant by one that MQTT reads differently, and how MQTT writes them.
+fn misread_syntax(filter: &str) -> Option<(Vec<String>, &'static str)> {
+    let shared = filter
+        .strip_prefix("$shared/")
+        .and_then(|rest| Some(rest.split_once('/')?.1));
+    if let Some(meant) = shared.or_else(|| filter.strip_prefix("$queue/")) {
+        return Some((
+            vec![meant.to_owned()],
+            "a shared subscription begins with $share/GROUP/",
+        ));
+    }
+    if filter.contains(',') {
+        let meant = filter.split(',').map(|part| part.trim().to_owned());
+        return Some((meant.collect(), "a comma does not separate filters"));
+    }
+    let (parent, hint) = match filter.rsplit_once('/')? {
+        (parent, "*") => (parent, "the wildcards are + and #, not *"),
+        // a longer filter, such as `devices/7/command/+`, is as likely to leave out the replies below it on purpose
+        (parent, "+") if !parent.contains(['/', '+']) => {
+            (parent, "+ matches one level, and # all below")
+        }
+        _ => return None,
+    };
+    Some((vec![format!("{parent}/+/#")], hint))
+}
+
+/// A remark on a mistyped filter, with its leading space, or nothing.
+pub(super) fn syntax_hint(filter: &str) -> String {
+    misread_syntax(filter)
+        .map(|(_, hint)| format!(" ({hint})"))
+        .unwrap_or_default()
+}
+
 /// Levels that differ in a digit or only in their last letter, such as `pump-7` and `pump-8`, name different things. So
 /// do short ones, such as `get` and `set`, and serial numbers that differ in a letter, such as `a4cf12` and `a4df12`.
 fn is_typo(a: &str, b: &str) -> bool {
@@ -49,6 +94,7 @@ fn is_typo(a: &str, b: &str) -> bool {
         && a.bytes().zip(b.bytes()).filter(|(a, b)| a != b).count() == 1;
     a.len().max(b.len()) >= 4
         && !is_serial
+        && !(SPARKPLUG_TYPES.contains(&a) && SPARKPLUG_TYPES.contains(&b))
         && a.len().abs_diff(b.len()) <= 1
         && digits_a.eq(digits_b)
         && stem_a != stem_b
@@ -69,6 +115,11 @@ mod tests {
             "plants/#",
             "plant/pump7/#",
             "plant/*/valve-a",
+            "plant/*",
+            "plant/+",
+            "office/door, plant/pump-7/valve-a",
+            "$queue/plant/#",
+            "$shared/g/plant/#",
             "$share/g/plant/pump-7/valve-a/ ",
         ] {
             assert_eq!(

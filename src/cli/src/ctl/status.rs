@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::context::{Context, with_query};
-use super::exit::Exit;
+use super::exit::{self, Exit};
 use super::output::{Column, bytes, duration, find, items, plain, print, print_table, tell};
 use super::{clients, login};
 
@@ -131,14 +131,17 @@ pub(super) fn restart_obstacle(nodes: &[Value]) -> Option<String> {
 }
 
 pub(super) fn status(ctl: &Context) -> Result<()> {
-    let nodes = ctl.settled(|| {
+    let mut nodes = ctl.settled(|| {
         let nodes = nodes(ctl)?;
         let first = listed(&nodes, "problems").into_iter().next();
         Ok((nodes, first))
     })?;
     login::note_members(ctl, &nodes);
+    if let Some(tenant) = &ctl.flags.tenant {
+        drop_notes_on_other_tenants(&mut nodes, tenant);
+    }
     let problems = listed(&nodes, "problems");
-    let (causes, gap) = causes(ctl, &nodes);
+    let (causes, gap) = causes(ctl, &nodes)?;
     let mut all = json!({"ok": problems.is_empty(), "nodes": nodes, "causes": causes});
     if let Some(gap) = &gap {
         all["causes_incomplete"] = json!(gap);
@@ -162,15 +165,33 @@ pub(super) fn status(ctl: &Context) -> Result<()> {
     }
 }
 
+fn drop_notes_on_other_tenants(nodes: &mut [Value], own: &str) {
+    let is_of_other = |text: &str| {
+        let subject = text.strip_prefix("the tenant ");
+        subject.is_some_and(|rest| rest.split(' ').next() != Some(own))
+    };
+    for notes in nodes
+        .iter_mut()
+        .filter_map(|node| node["notes"].as_array_mut())
+    {
+        notes.retain(|note| !note.as_str().is_some_and(is_of_other));
+    }
+}
+
 /// The notes on clients, and why some may be missing. That is no failure: the role `metrics` may not read them.
-fn causes(ctl: &Context, nodes: &[Value]) -> (Vec<Value>, Option<String>) {
+fn causes(ctl: &Context, nodes: &[Value]) -> Result<(Vec<Value>, Option<String>)> {
     let answer = match ctl.get("/api/v1/causes") {
         Ok(answer) => answer,
+        // a node before 0.6.0 answers 404 too, for the route
+        Err(error)
+            if exit::status(&error) == Some(400)
+                || error.to_string().contains("there is no tenant") =>
+        {
+            return Err(error);
+        }
         Err(error) => {
-            return (
-                Vec::new(),
-                Some(format!("the notes on clients are not available: {error}")),
-            );
+            let gap = format!("the notes on clients are not available: {error}");
+            return Ok((Vec::new(), Some(gap)));
         }
     };
     let is_down = |name: &String| {
@@ -183,10 +204,10 @@ fn causes(ctl: &Context, nodes: &[Value]) -> (Vec<Value>, Option<String>) {
     let gap = format!(
         "the notes on clients lack those of {missing}: no answer in time, or a release before 0.6.0"
     );
-    (
+    Ok((
         items(&answer["items"]).to_vec(),
         (!missing.is_empty()).then_some(gap),
-    )
+    ))
 }
 
 fn print_cause(cause: &Value) {
@@ -195,6 +216,9 @@ fn print_cause(cause: &Value) {
     print(&format!("note: {nodes}: {}", plain(&cause["text"])));
     for example in items(&cause["examples"]) {
         print(&format!("  {}", plain(&example["text"])));
+    }
+    if cause["has_more"] == true {
+        print("  and more clients");
     }
 }
 

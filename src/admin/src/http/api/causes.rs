@@ -18,6 +18,7 @@ use crate::http::problems::{ago, counted};
 use crate::http::scope::Scope;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
+use crate::http::topic_fit::syntax_hint;
 
 const EXAMPLES_MAX: usize = 5;
 /// The most filters that one request checks for typing errors.
@@ -44,6 +45,8 @@ struct CauseNote {
     nodes: Vec<String>,
     /// Some of the clients that it has happened to most often.
     examples: Vec<Example>,
+    /// Whether it has happened to more clients than these.
+    has_more: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -126,7 +129,8 @@ async fn mistyped_filters(
         let Some(topic) = topics.get(&client.detail) else {
             return false;
         };
-        client.detail = format!("filter {:?}, topic {topic:?}", client.detail);
+        let hint = syntax_hint(&client.detail);
+        client.detail = format!("filter {:?}, topic {topic:?}{hint}", client.detail);
         client.count = 1;
         named.insert(client.id.clone())
     });
@@ -182,6 +186,7 @@ impl CauseNote {
         };
         let (name, meaning, next_step) = (of.name, of.meaning, of.next_step);
         let what = counted(count, noun);
+        let has_more = tally.clients.len() > EXAMPLES_MAX;
         let examples = varied(tally.clients).map(|client| Example::new(client, of.unit));
         Some(Self {
             cause: name,
@@ -189,6 +194,7 @@ impl CauseNote {
             text: format!("{what}{verb}{when} ({name}): {meaning}; {next_step}"),
             nodes: nodes.into_iter().collect(),
             examples: examples.collect(),
+            has_more,
         })
     }
 }
@@ -210,7 +216,11 @@ impl Example {
         ];
         let names = names.into_iter().filter(|(_, name)| !name.is_empty());
         let mut parts = Vec::from_iter(names.map(|(label, name)| format!("{label} {name:?}")));
-        parts.extend((!client.address.is_empty()).then(|| format!("from {}", client.address)));
+        match (&*client.address, &*client.other_address) {
+            ("", _) => {}
+            (address, "") => parts.push(format!("from {address}")),
+            (address, other) => parts.push(format!("from {address} and {other}")),
+        }
         let count = counted(client.count, unit.words().0);
         match unit {
             Unit::Clients => {}

@@ -14,6 +14,7 @@ use super::local::bans::BanRecord;
 use super::local::clients::{Client, Disconnect, rfc3339};
 use super::local::evidence::{BrokenLink, Evidence, Problem};
 use crate::http::problems::counted;
+use crate::http::topic_fit::syntax_hint;
 use Severity::{Error, Info, Warning};
 
 /// An event is recent for this long.
@@ -96,7 +97,7 @@ impl Case<'_> {
         self.check_session(&mut findings);
         self.check_links(&mut findings);
         for problem in &self.evidence.problems {
-            let cause = Cause::of_problem(&problem.kind, &problem.reason);
+            let cause = Cause::of_problem(&problem.kind, &problem.reason, &problem.topic);
             let (name, text) = describe(problem, cause);
             findings.explain(self.severity_of(problem), name, cause, text);
         }
@@ -177,8 +178,14 @@ impl Case<'_> {
             } else {
                 (Error, "repeatedly")
             };
+            let current = self.online().map(|client| &client.ip);
+            let mut others = current.into_iter().chain(earlier.iter().map(|end| &end.ip));
+            let reading = match others.find(|other| host(other) != host(&last.ip)) {
+                Some(other) => format!("It also connects from {}. Two devices may share this client id; a duplicate id keeps disconnecting both.", host(other)),
+                None => "No other address is known, so one device may reconnect without closing its old connection, as after deep sleep. Two devices may share this client id if they are behind that address.".to_owned(),
+            };
             let text = format!(
-                "Its session was taken over {times}, which ended the connection from {}. Two devices may share this client id; a duplicate id keeps disconnecting both.",
+                "Its session was taken over {times}, which ended the connection from {}. {reading}",
                 last.ip
             );
             findings.explain(severity, "duplicate-id", Cause::DuplicateId, text);
@@ -193,11 +200,11 @@ impl Case<'_> {
             } else {
                 Error
             };
-            let text = format!(
-                "Its login from {} was refused: {cause}.{}",
-                last.ip,
-                labelled("User", &last.username)
-            );
+            let user = match &*last.username {
+                "" if cause.ends_with("unknown user") => " It sent no user name.".to_owned(),
+                name => labelled("User", name),
+            };
+            let text = format!("Its login from {} was refused: {cause}.{user}", last.ip);
             findings.explain(severity, "login-refused", cause_of(last), text);
         } else {
             let is_trouble = self.online().is_none() && !last.reason.starts_with(PLANNED);
@@ -314,7 +321,7 @@ impl Case<'_> {
         // the topics are a sample, which may lack one that a filter evidently matches
         let is_proven = client.subscription_count == 1 && client.counters.sent_rate > 0.0;
         for (filter, topic) in self.near_misses.iter().filter(|_| !is_proven) {
-            findings.explain(Warning, "mistyped-filter", Cause::MistypedFilter, format!("The filter {filter:?} may be mistyped: it matches no topic that was seen, but messages are published to {topic:?}."));
+            findings.explain(Warning, "mistyped-filter", Cause::MistypedFilter, format!("The filter {filter:?} may be mistyped: it matches no topic that was seen, but messages are published to {topic:?}{}.", syntax_hint(filter)));
         }
         let has_drops = self.evidence.problems.iter().any(|problem| {
             problem.kind == "dropped"
@@ -412,6 +419,11 @@ fn check_overlap(client: &Client, findings: &mut Findings) {
     let filters = &overlap.filters;
     let text = format!("A message that matches both of its filters {filters:?} is sent {effect}.");
     findings.add(severity, "overlapping-subscriptions", text);
+}
+
+/// An address without its port.
+fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 fn cause_of(end: &Disconnect) -> Option<Cause> {

@@ -43,6 +43,9 @@ pub(crate) struct Affected {
     pub(crate) tenant: String,
     /// Without the port.
     pub(crate) address: String,
+    /// Another address from which this client id came.
+    #[serde(default)]
+    pub(crate) other_address: String,
     pub(crate) count: u64,
     pub(crate) seconds_ago: u64,
     /// Of the last time, such as the topic and the deciding rule.
@@ -56,6 +59,10 @@ impl Affected {
             username: client.username.into(),
             tenant: client.tenant.into(),
             address: client.address.map(|ip| ip.to_string()).unwrap_or_default(),
+            other_address: client
+                .other_address
+                .map(|ip| ip.to_string())
+                .unwrap_or_default(),
             count: client.count,
             seconds_ago: client.ms_ago / 1000,
             detail: client.detail,
@@ -78,14 +85,20 @@ impl Tally {
         }
         self.count += other.count;
         self.sessions += other.sessions;
-        for client in other.clients {
+        for mut client in other.clients {
             let Some(known) = self.clients.iter_mut().find(|known| known.is_same(&client)) else {
                 self.clients.push(client);
                 continue;
             };
             let count = known.count + client.count;
             if client.seconds_ago < known.seconds_ago {
-                *known = client;
+                std::mem::swap(known, &mut client);
+            }
+            if known.other_address.is_empty() {
+                let mut others = [client.address, client.other_address].into_iter();
+                known.other_address = others
+                    .find(|other| *other != known.address)
+                    .unwrap_or_default();
             }
             known.count = count;
         }
