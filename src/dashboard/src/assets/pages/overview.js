@@ -171,7 +171,7 @@ function nodeFindings({ name, error, latest }) {
 }
 
 /** @typedef {{id: string, tenant: string, text: string}} Example */
-/** @typedef {{text: string, nodes: string[], examples: Example[]}} CauseNote */
+/** @typedef {{text: string, nodes: string[], examples: Example[], has_more: boolean}} CauseNote */
 
 /** The nodes compare filters with topics for each answer, so the causes are fetched less often than the charts. */
 const CAUSES_PERIOD_MS = 10_000;
@@ -180,10 +180,10 @@ let clientNotes = [];
 let causesAskedMs = 0;
 
 /** @param {CauseNote} note */
-function causeFinding({ text, nodes, examples }) {
+function causeFinding({ text, nodes, examples, has_more: hasMore }) {
   const where = nodes.length > 0 ? ` (${nodes.join(', ')})` : '';
   const clients = examples.map(({ id, tenant, text: words }) => (id ? link('clients', { id, tenant }, prose(words)) : prose(words)));
-  return finding('idle', prose(`${text}${where}.`), lines(...clients));
+  return finding('idle', prose(`${text}${where}.`), lines(...clients, ...(hasMore ? ['and more clients'] : [])));
 }
 
 /** @param {AbortSignal} signal */
