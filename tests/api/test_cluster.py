@@ -184,4 +184,5 @@ def test_a_killed_node_is_named_and_not_called_alive(tmp_path):
             assert "node3" in first.request("GET", f"{CLUSTER}/{listing}").headers["X-Missing-Nodes"].split(",")
         for listing in ("subscriptions", "links", "topics"):
             assert first.get(f"{CLUSTER}/{listing}")[2]["err"]
+        eventually(lambda: first.get(f"{CLUSTER}/stat/history")[2]["err"], lambda why: "start that node" in why, "a next step")
         assert "node3" in first.request("POST", f"{MQTT}/clients/unknown/disconnect").expect(503)["detail"]

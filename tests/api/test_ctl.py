@@ -170,7 +170,8 @@ def test_webhooks_bridges_and_dead_letters(spawn, tmp_path):
         while [source["count"] for source in ctl.json("dead-letters")] != [2]:
             opened(broker)[0].close()
             deadline.pause()
-        assert "has dead letters" in ctl.run("status", status=1).stdout
+        step = "corqtt ctl dead-letters webhook/backend --resend or --delete; dead letters: 2"
+        assert step in ctl.run("status", status=1).stdout
         assert "not done after" in ctl.run("status", "--wait", "--timeout=0", status=7).stderr
         assert "these sources have some: webhook/backend" in ctl.run("dead-letters", "backend", status=5).stderr
         first, _ = ctl.json("dead-letters", "webhook/backend")

@@ -44,7 +44,7 @@ def test_the_overview_names_each_failing_part_once_and_dead_letters_are_sent_aga
         cluster = stack.enter_context(running(tmp_path, store="memory", more=more))
         node, health = first_login(page, cluster.nodes, health="problem"), page.get_by_role("region", name="Health")
         clients = [stack.enter_context(contextlib.closing(client(each))) for each in cluster.nodes]
-        for text in ("The webhook backend fails: status 503", "(node1, node2, node3)"):
+        for text in ("The webhook backend fails: status 503", "waiting events: 3 (node1, node2, node3)"):
             expect(health.get_by_role("listitem").filter(has_text="webhook")).to_contain_text(text)
         expect(health.get_by_role("link", name="The webhook backend")).to_have_attribute("href", "/dashboard/webhooks")
         expect(health.get_by_role("listitem").filter(has_text="The bridge hub")).to_contain_text("refused with 0x83")

@@ -105,6 +105,13 @@ impl Backlogs {
         *lock(&self.webhooks) = all.map(backlog).collect();
     }
 
+    /// How many events wait on this node for `webhook`; `None` if a reload has removed it.
+    pub async fn waiting_events(&self, webhook: &Arc<Webhook>) -> Option<u64> {
+        let is_its = |backlog: &&Backlog| matches!(backlog, Backlog::Webhook(own, _) if Arc::ptr_eq(own, webhook));
+        let backlog = lock(&self.webhooks).iter().find(is_its).cloned()?;
+        Some(backlog.size().await.count)
+    }
+
     /// Has [`Self::run`] hand the backlogs over, and record what is left. Blocks until then, at most until `deadline`.
     pub(super) fn stop(&self, returns: Return, deadline: Instant) {
         let now = Instant::now();

@@ -4,6 +4,8 @@
 //! It reads the document of the settings in force, so that the start, `--check` and a broker that has reloaded agree.
 //! None of this stops a start: earlier releases accepted these settings.
 
+mod levels;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -61,7 +63,7 @@ pub struct Finding {
 /// The selectors in a document of the settings in force. The Kafka bridge has a file of its own, and is not among them.
 #[must_use]
 pub fn selectors(settings: &Json) -> Vec<Selector> {
-    let sinks = items(&settings["sinks"]).map(|sink| of_list(Kind::Sink, sink, settings));
+    let sinks = items(&settings["sinks"]).map(|sink| of_sink(sink, settings));
     let webhooks = items(&settings["events"]["webhooks"]).map(|hook| of_webhook(hook, settings));
     let bridges = items(&settings["mqtt"]["bridges"]).map(|bridge| of_bridge(bridge, settings));
     let listeners = items(&settings["mqtt"]["listeners"]).map(|listener| {
@@ -84,6 +86,12 @@ fn of_list(kind: Kind, block: &Json, settings: &Json) -> Selector {
     selector
 }
 
+fn of_sink(sink: &Json, settings: &Json) -> Selector {
+    let mut selector = of_list(Kind::Sink, sink, settings);
+    levels::check(sink, &mut selector);
+    selector
+}
+
 fn of_webhook(webhook: &Json, settings: &Json) -> Selector {
     let mut selector = of_list(Kind::Webhook, webhook, settings);
     let has_messages = items(&webhook["events"]).any(|event| event == "message.publish");
@@ -91,6 +99,13 @@ fn of_webhook(webhook: &Json, settings: &Json) -> Selector {
         selector.add_fault(
             "has topics, but gets no messages; add message.publish to its events, or remove topics",
         );
+    }
+    let has_tls = |key: &str| !text(&webhook["tls"][key]).is_empty();
+    if text(&webhook["url"]).starts_with("http://")
+        && (has_tls("ca-cert") || has_tls("client-cert"))
+    {
+        let text = "does not use its tls keys, and sends its events unencrypted; begin its url with https://, or remove tls";
+        selector.add(text.to_owned(), false);
     }
     selector
 }
@@ -111,6 +126,7 @@ fn of_bridge(bridge: &Json, settings: &Json) -> Selector {
         if rule["direction"] != "out" {
             let remote = without_group(&remote);
             selector.add_unmatched(remote, misspelling(remote));
+            selector.add_unlikely(remote, foreign_syntax(remote));
         }
     }
     selector
@@ -138,11 +154,21 @@ impl Selector {
             false => misspelling(filter),
         };
         self.add_unmatched(filter, why);
+        if why.is_none() {
+            self.add_unlikely(
+                filter,
+                foreign_prefix(filter).or_else(|| foreign_syntax(filter)),
+            );
+        }
     }
 
     fn check_subscription(&mut self, filter: &str, tenant: Option<&str>, settings: &Json) {
         self.check_filter(filter, tenant);
-        if !filter.starts_with('$') && misspelling(filter).is_none() {
+        if !filter.starts_with('$')
+            && misspelling(filter)
+                .or_else(|| foreign_syntax(filter))
+                .is_none()
+        {
             self.subscriptions.push(Subscription {
                 filter: filter.to_owned(),
                 tenant: tenant.map(str::to_owned),
@@ -201,6 +227,17 @@ impl Selector {
         }
     }
 
+    /// Clients could publish to such a topic, so this is no fault.
+    fn add_unlikely(&mut self, filter: &str, why: Option<&str>) {
+        if let Some(why) = why.filter(|_| misspelling(filter).is_none()) {
+            let filter = Quoted(filter);
+            self.add(
+                format!("probably gets nothing by its filter {filter}: {why}"),
+                false,
+            );
+        }
+    }
+
     pub fn add_fault(&mut self, text: &str) {
         self.add(text.to_owned(), true);
     }
@@ -240,6 +277,39 @@ fn misspelling(filter: &str) -> Option<&'static str> {
     } else {
         return None;
     })
+}
+
+/// What other programs read as a pattern or as options, and MQTT as a part of the topic.
+fn foreign_syntax(filter: &str) -> Option<&'static str> {
+    // braces around a GUID, which has hyphens, do occur in topics
+    let is_placeholder = |level: &str| {
+        let name = level
+            .strip_prefix('{')
+            .and_then(|rest| rest.strip_suffix('}'));
+        name.is_some_and(|name| name.chars().all(|c| c.is_ascii_alphabetic() || c == '_'))
+    };
+    let words = Vec::from_iter(filter.split_whitespace().skip(1));
+    let is_options = |pair: &[&str]| matches!(pair, ["in" | "out" | "both", "0" | "1" | "2"]);
+    Some(if filter.split('/').any(is_placeholder) {
+        "a name in braces is no wildcard; write + for that level"
+    } else if filter.contains(".*.") || filter.starts_with("*.") || filter.ends_with(".>") {
+        "MQTT separates levels with /, and its wildcards are + and #; write a/+/b for a.*.b"
+    } else if words.windows(2).any(is_options) {
+        "the direction and the QoS are read as a part of the topic; a bridge's rule has the keys direction and qos for them"
+    } else {
+        return None;
+    })
+}
+
+/// A first level that has a meaning at other brokers, and none at this one.
+fn foreign_prefix(filter: &str) -> Option<&'static str> {
+    match filter.split_once('/')?.0 {
+        "$queue" => Some("$queue/ is a part of the topic here; remove it"),
+        "$events" => Some(
+            "this broker publishes nothing below $events; use a webhook's events, or events.topics and $SYS/brokers/#",
+        ),
+        _ => None,
+    }
 }
 
 /// A bridge may subscribe as a member of a shared group.

@@ -8,12 +8,13 @@ mod peers;
 mod report;
 mod selectors;
 mod setup;
+mod webhooks;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use corqtt_bridges::BridgeReport;
+use corqtt_bridges::{BridgeKind, BridgeReport};
 use corqtt_cluster::Proposer;
 use corqtt_events::backlogs::inventory::{self, Inventory};
 use corqtt_events::dead_letters::DeadLetters;
@@ -26,6 +27,7 @@ pub(crate) use self::groups::Backlogs;
 pub(crate) use self::report::{LOSS_SHOWN, NodeProblem};
 use self::report::{Part, Report};
 use self::setup::Setup;
+use self::webhooks::Webhooks;
 use super::history::Recent;
 use super::sources::Sources;
 use crate::shard_queries::Phase;
@@ -44,12 +46,13 @@ pub(crate) async fn collect(
     backlogs: impl Future<Output = Backlogs>,
     names_clients: bool,
 ) -> Vec<NodeProblem> {
-    let (setup, clients, backlogs) = tokio::join!(
+    let (setup, clients, webhooks, backlogs) = tokio::join!(
         Setup::of(sources, names_clients),
         Clients::of(sources, recent),
+        Webhooks::with_counts(sources),
         backlogs
     );
-    let mut problems = of_services(sources).await;
+    let mut problems = of_services(sources, &webhooks).await;
     let queues = sources.store.as_deref().map(|store| StoredQueues {
         store,
         names_clients,
@@ -64,7 +67,7 @@ pub(crate) async fn collect(
     problems
 }
 
-async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
+async fn of_services(sources: &Sources, webhooks: &Webhooks) -> Vec<NodeProblem> {
     // without `..`, so that a new source does not compile until it is a part or is known to have no state
     let super::NodeSources {
         queries,
@@ -97,13 +100,14 @@ async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
         is_joining: queries.phase() == Phase::Joining,
         is_shutting_down: sources.is_shutting_down(),
     };
-    let parts: [&dyn Part; 10] = [
+    let parts: [&dyn Part; 11] = [
         &lifecycle,
         cluster,
         store,
         auth,
         bridge,
         &api.events,
+        webhooks,
         &bridges,
         dead_letters,
         &lost_backlogs,
@@ -116,7 +120,7 @@ async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
 pub(crate) async fn watch_losses(sources: Arc<Sources>) {
     loop {
         tokio::time::sleep(LOSS_POLL).await;
-        of_services(&sources).await;
+        of_services(&sources, &Webhooks::of(&sources)).await;
         Report::of(&[&Quotas::of(&sources)], &sources.losses);
     }
 }
@@ -334,29 +338,6 @@ impl Part for events::Status {
         to.loss(self.unrecorded.load(Relaxed), "its ledger of connections fails or is full, so a crash would report some as still connected");
         to.about("the presence topics", "system");
         report_buffer(&self.topics, to);
-        self.webhooks().report(to);
-    }
-}
-
-impl Part for events::Webhook {
-    fn report(&self, to: &mut Report<'_>) {
-        to.about(
-            format!("the webhook {}", self.endpoint().settings().name),
-            "webhooks",
-        );
-        let error = self
-            .health()
-            .last_error()
-            .map(|(_, error)| error)
-            .unwrap_or_default();
-        if self.health().is_paused() {
-            to.error(true, "is paused, since its receiver answers 410 Gone; send a test or SIGHUP when it is back");
-        } else if self.failing_clients() > 0 {
-            to.error(true, &format!("fails, for some clients or all: {error}"));
-        } else {
-            to.error(self.is_failing(), &format!("fails: {error}"));
-        }
-        report_buffer(self.health().metrics(), to);
     }
 }
 
@@ -382,10 +363,21 @@ impl Part for BridgeReport {
             self.queue_dropped,
             "has dropped messages from its queue; check queue-bytes, rate and their expiry",
         );
-        to.error(
-            !self.problems.is_empty(),
-            &format!("has a problem: {}", self.problems.join(". And ")),
-        );
+        if !self.problems.is_empty() {
+            to.error(
+                true,
+                &format!("has a problem: {}", self.problems.join(". And ")),
+            );
+            to.append_count("waiting messages", self.queued);
+        }
+        let skipped = |reason| self.outbound.skipped.get(reason).copied().unwrap_or(0);
+        // a message that an upsert has ignored was selected
+        let has_selected = self.outbound.messages + skipped("ignored") > 0;
+        if self.kind == BridgeKind::Sink && !has_selected && skipped("no-rule") > 0 {
+            let name = &self.name;
+            to.note(true, &format!("has skipped every message so far; check its only and each with corqtt ctl sinks try {name} TOPIC PAYLOAD"));
+            to.append_count("skipped messages", skipped("no-rule"));
+        }
     }
 }
 
@@ -403,15 +395,16 @@ impl Part for DeadLetters {
             self.dropped(),
             "it has dropped dead letters; raise events.dead-letter-bytes",
         );
-        for source in self.sizes().keys() {
+        for (source, size) in self.sizes() {
             to.about(
                 format!("the {}", source.replacen('/', " ", 1)),
                 "dead-letters",
             );
             to.warning(
                 true,
-                "has dead letters; an admin can send them again or delete them",
+                &format!("has dead letters; an admin can send them again or delete them with corqtt ctl dead-letters {source} --resend or --delete"),
             );
+            to.append_count("dead letters", size.count);
         }
     }
 }

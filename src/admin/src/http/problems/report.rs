@@ -26,6 +26,10 @@ pub(crate) struct NodeProblem {
     pub(crate) text: String,
     /// The dashboard's page with the details.
     page: &'static str,
+    /// The number at the end of `text`, if it counts this node's share of something and so can be summed over nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    count: Option<u64>,
     /// The node must not be restarted while this lasts.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -94,6 +98,14 @@ impl<'a> Report<'a> {
         self.add(if is_fault { "warning" } else { "note" }, true, text);
     }
 
+    /// Ends the problem that was just added with a count, such as `waiting events: 3`.
+    pub(super) fn append_count(&mut self, what: &str, count: u64) {
+        if let Some(problem) = self.problems.last_mut() {
+            problem.text += &format!("; {what}: {count}");
+            problem.count = Some(count);
+        }
+    }
+
     /// Warns while a counter has risen lately, and then keeps a note for a day.
     pub(super) fn loss(&mut self, count: u64, text: &str) {
         match (count > 0).then(|| self.unchanged_for(count, text)) {
@@ -126,6 +138,7 @@ impl<'a> Report<'a> {
                 subject: self.subject.clone(),
                 text,
                 page: self.page,
+                count: None,
                 blocks_restart: self.blocks_restart,
             });
         }

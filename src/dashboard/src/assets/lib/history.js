@@ -28,7 +28,7 @@ import { context, getFromNodes } from './api.js';
  * @property {number} memory_bytes
  * @property {{bytes: number, backlog: number, queued_messages?: number, queued_bytes?: number, disk_free_bytes?: number, commit_p99_us?: number}} [store]
  */
-/** @typedef {{severity: string, subject: string, text: string, page: string}} Problem */
+/** @typedef {{severity: string, subject: string, text: string, page: string, count?: number}} Problem */
 /**
  * @typedef {object} History
  * @property {number} time

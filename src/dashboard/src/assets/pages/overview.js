@@ -143,20 +143,28 @@ const problemsOf = ({ findings, problems, notes = [] }) => [
 /** @param {{severity: string}} problem */
 const toneOf = ({ severity }) => (severity === 'error' ? 'bad' : severity === 'note' ? 'idle' : 'warn');
 
+/**
+ * The text with `total` in place of the node's own count.
+ * @param {import('../lib/history.js').Problem} problem
+ * @param {number} total
+ */
+const withTotal = ({ text, count }, total) => (count === undefined ? text : text.replace(/\d+$/, String(total)));
+
 /** One finding for what several nodes say of the same bridge, webhook or other subject. */
 function subjectFindings() {
-  /** @type {Map<string, {problem: import('../lib/history.js').Problem, names: Set<string>}>} */
+  /** @type {Map<string, {problem: import('../lib/history.js').Problem, names: Set<string>, total: number}>} */
   const merged = new Map();
   for (const { name, latest } of histories.nodes) {
     for (const problem of latest ? problemsOf(latest).filter(({ subject }) => subject) : []) {
       // an error's text has the receiver's last answer, which may differ between nodes
-      const key = problem.severity === 'error' ? problem.subject : problem.text;
-      const known = merged.get(key) ?? { problem, names: new Set() };
-      merged.set(key, { ...known, names: known.names.add(name) });
+      const key = problem.severity === 'error' ? problem.subject : withTotal(problem, 0);
+      const known = merged.get(key) ?? { problem, names: new Set(), total: 0 };
+      merged.set(key, { ...known, names: known.names.add(name), total: known.total + (problem.count ?? 0) });
     }
   }
-  return [...merged.values()].map(({ problem, names }) => {
-    const { subject, text, page } = problem;
+  return [...merged.values()].map(({ problem, names, total }) => {
+    const { subject, page } = problem;
+    const text = withTotal(problem, total);
     const where = context.isCluster ? ` (${[...names].join(', ')})` : '';
     return finding(toneOf(problem), link(page, {}, `T${subject.slice(1)}`), prose(`${text.slice(subject.length)}${where}.`));
   });
