@@ -6,6 +6,7 @@ import contextlib
 from playwright.sync_api import expect
 
 from bridges.brokers import bridge, rule
+from bridges.operator import await_problem
 from bridges.unruly import REFUSE, Remote
 from cluster.testbed import client, running
 from dashboard.steps import MARKUP, expect_no_markup, first_login, press, row, visit
@@ -44,8 +45,10 @@ def test_the_overview_names_each_failing_part_once_and_dead_letters_are_sent_aga
         cluster = stack.enter_context(running(tmp_path, store="memory", more=more))
         node, health = first_login(page, cluster.nodes, health="problem"), page.get_by_role("region", name="Health")
         clients = [stack.enter_context(contextlib.closing(client(each))) for each in cluster.nodes]
-        for text in ("The webhook backend fails: status 503", "waiting events: 3 (node1, node2, node3)"):
+        for text in ("The webhook backend fails: status 503", "(node1, node2, node3)"):
             expect(health.get_by_role("listitem").filter(has_text="webhook")).to_contain_text(text)
+        waiting = [await_problem(each, "the webhook backend fails", "waiting events")["count"] for each in cluster.nodes]
+        expect(health.get_by_role("listitem").filter(has_text="webhook")).to_contain_text(f"waiting events: {sum(waiting)} (")
         expect(health.get_by_role("link", name="The webhook backend")).to_have_attribute("href", "/dashboard/webhooks")
         expect(health.get_by_role("listitem").filter(has_text="The bridge hub")).to_contain_text("refused with 0x83")
 

@@ -134,6 +134,7 @@ function reading(part) {
 /**
  * A node of an older release has only the texts.
  * @param {import('../lib/history.js').History} history
+ * @returns {import('../lib/history.js').Problem[]}
  */
 const problemsOf = ({ findings, problems, notes = [] }) => [
   ...(findings ?? problems.map((text) => ({ severity: 'error', subject: '', text, page: 'nodes' }))),
