@@ -65,6 +65,32 @@ def test_merge_keeps_the_members_that_a_message_lacks(start, keyed):
     assert tuples(table.rows()) == [(1, 7, 2, {"a": 1}, [1])]
 
 
+def test_with_merge_an_older_message_fills_the_columns_that_are_null(start, keyed):
+    table = keyed(", a int, b int, must int NOT NULL")
+    columns = COLUMNS | {name: f"payload.{name}" for name in ("a", "b", "must")}
+    site = start(table.sink(columns, postgresql=LAST | {"merge": True}))
+    send(site, {"id": 1, "t": 5, "n": 5, "must": 5})
+    send(site, {"id": 1, "t": 4, "n": 4, "a": 4, "must": 4}, {"id": 1, "t": 3, "a": 3, "must": 3})
+    assert tuples(table.rows()) == [(1, 5, 5, 4, None, 5)]
+    send(site, {"id": 1, "t": 6, "must": 6}, {"id": 1, "t": 2, "n": 2, "b": 2, "must": 2})
+    assert tuples(table.rows()) == [(1, 6, 5, 4, 2, 6)]
+    assert counts(site) == {"written": 4, "ignored": 1}
+
+
+@pytest.mark.parametrize("merge", [False, True])
+@pytest.mark.parametrize("nulls", ["DISTINCT", "NOT DISTINCT"])
+def test_nulls_in_a_key_compare_as_in_the_index(start, new_table, nulls, merge):
+    """The items of one message cannot be divided, so a statement that changes a row twice would refuse it."""
+    table = new_table(f"n int, id int, t bigint, UNIQUE NULLS {nulls} (n, id)")
+    table.server.sql(f"GRANT SELECT, UPDATE ON {table.name} TO {LOGIN}")
+    columns = {"n": "payload.n", "id": "payload.id", "t": "item"}
+    site = start(table.sink(columns, each="payload.times", postgresql=LAST | {"unique": ["n", "id"], "merge": merge}))
+    send(site, {"id": 1, "times": [5, 7, 6]})
+    send(site, {"id": 1, "times": [4]}, {"id": 2, "times": [1]})
+    times, expected = ([1, 4, 5, 6, 7], {"written": 3}) if nulls == "DISTINCT" else ([1, 7], {"written": 2, "ignored": 1})
+    assert ([row["t"] for row in table.rows("t", "ORDER BY t")], counts(site)) == (times, expected)
+
+
 @pytest.mark.parametrize("keys", [{"unique": ["id"]}, LAST, LAST | {"merge": True}], ids=["first", "last", "merge"])
 def test_batches_give_what_single_messages_would(start, keyed, keys):
     table, draw = keyed(" CHECK (n >= 0)"), random.Random(7)
@@ -77,7 +103,10 @@ def test_batches_give_what_single_messages_would(start, keyed, keys):
         for new in documents:
             old = rows.get(new["id"])
             if old and ("keep-last-by" not in keys or (old["t"] is not None and (new["t"] is None or new["t"] < old["t"]))):
-                ignored += 1
+                if "merge" in keys and old["n"] is None and new["n"] is not None:
+                    old["n"] = new["n"]
+                else:
+                    ignored += 1
             else:
                 rows[new["id"]] = new | ({"n": old["n"]} if old and "merge" in keys and new["n"] is None else {})
         # a refused message divides its batch further

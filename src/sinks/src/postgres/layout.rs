@@ -10,17 +10,37 @@ use super::field::{Field, Kind};
 use super::names::{literal, table_name};
 use crate::reading::Reading;
 
-/// The table's columns, each as its name, its base type, whether a row needs it, its type's category, its type in SQL, and
-/// whether row-level security applies to the sink. A trigger may fill any column.
+/// The table's columns, each as its name, its base type, whether a row needs it, its type's category, its type in SQL,
+/// [`equal_nulls`], and whether row-level security applies to the sink. A trigger may fill any column.
 pub(super) fn describe(target: &PostgresTarget) -> String {
     format!(
         "SELECT attname, CASE typbasetype WHEN 0 THEN atttypid ELSE typbasetype END, \
          attnotnull AND NOT atthasdef AND attidentity = '' AND typdefault IS NULL \
          AND NOT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = attrelid AND NOT tgisinternal), \
-         typcategory, pg_catalog.format_type(atttypid, atttypmod), pg_catalog.row_security_active(attrelid) \
+         typcategory, pg_catalog.format_type(atttypid, atttypmod), {}, pg_catalog.row_security_active(attrelid) \
          FROM pg_catalog.pg_attribute JOIN pg_catalog.pg_type ON pg_type.oid = atttypid \
          WHERE attrelid = {}::regclass AND attnum > 0 AND NOT attisdropped",
+        equal_nulls(&target.unique),
         literal(&table_name(&target.table))
+    )
+}
+
+/// Whether a column allows NULL, and the index on the `unique` columns is `NULLS NOT DISTINCT`. The flag is read from JSON,
+/// since servers before version 15 lack it.
+fn equal_nulls(unique: &[String]) -> String {
+    if unique.is_empty() {
+        return "false".to_owned();
+    }
+    let spellings = unique
+        .iter()
+        .flat_map(|name| [literal(name), literal(&name.to_lowercase())]);
+    format!(
+        "NOT attnotnull AND EXISTS (SELECT FROM pg_catalog.pg_index i WHERE indrelid = attrelid AND indisvalid AND indpred IS NULL \
+         AND to_jsonb(i) @> '{{\"indnullsnotdistinct\": true, \"indnkeyatts\": {count}}}' AND {count} = (\
+         SELECT count(*) FROM pg_catalog.pg_attribute part WHERE part.attrelid = indrelid \
+         AND part.attnum = ANY ((indkey::int2[])[0:{count} - 1]) AND part.attname IN ({})))",
+        Vec::from_iter(spellings).join(", "),
+        count = unique.len()
     )
 }
 
@@ -47,6 +67,8 @@ pub(crate) struct Layout {
     columns: Vec<(Column, Kind)>,
     /// Each column's type in SQL.
     types: Vec<String>,
+    /// Each column's answer to [`equal_nulls`].
+    equal_nulls: Vec<bool>,
     pub(super) format: Format,
     zone: TimeZone,
 }
@@ -67,6 +89,7 @@ impl Layout {
         Self {
             columns: columns.into_iter().map(kind).collect(),
             types: Vec::new(),
+            equal_nulls: Vec::new(),
             format: Format::Json,
             zone,
         }
@@ -82,11 +105,11 @@ impl Layout {
         described: &[Vec<String>],
     ) -> Result<Self, String> {
         let (mut layout, table) = (Self::untyped(target, zone), &target.table);
-        let all = described.iter().filter_map(|row| row.as_array::<6>());
+        let all = described.iter().filter_map(|row| row.as_array::<7>());
         for (column, kind) in &mut layout.columns {
             let named = |name: &str| all.clone().find(|[own, ..]| own == name);
             let found = named(&column.name).or_else(|| named(&column.name.to_lowercase()));
-            let [name, oid, _, category, in_sql, _] = found.ok_or_else(|| {
+            let [name, oid, _, category, in_sql, has_equal_nulls, _] = found.ok_or_else(|| {
                 format!(
                     "the table {table} has no column {}; add it, or change columns",
                     column.name
@@ -97,6 +120,7 @@ impl Layout {
                 Kind::of(oid.parse().unwrap_or_default(), category),
             );
             layout.types.push(in_sql.clone());
+            layout.equal_nulls.push(has_equal_nulls == "t");
             let is_time =
                 column.source == Source::Arrived || matches!(column.cast, Some(Cast::Epoch(_)));
             if is_time && kind.is_number_or_switch() {
@@ -138,6 +162,11 @@ impl Layout {
         find(name)
             .or_else(|| find(&name.to_lowercase()))
             .unwrap_or_default()
+    }
+
+    /// Whether the unique index takes two NULLs in this column as the same value.
+    pub(super) fn has_equal_nulls(&self, at: usize) -> bool {
+        self.equal_nulls[at]
     }
 
     /// A query that only reads rows in [`Format::Json`] as their types.
