@@ -224,13 +224,16 @@ def test_a_full_queue_on_another_shard_refuses_what_it_cannot_keep(start, new_ta
     assert [row["value"] for row in table.rows()] == acknowledged == list(range(5))
 
 
-def test_a_sink_that_cannot_write_opens_its_session_again_when_that_is_ended(start, new_table):
+def test_ending_the_session_of_a_sink_purges_its_queue_and_loses_no_later_message(start, new_table):
     table = new_table("value bytea")
     site = start(table.sink({"value": "payload"}), shards=1)
     session = site.await_connected()["session"]
     with table.server.locked(table.name):
         flood(site.broker, [bytes(500_000)] * 30)
         site.api.delete("/api/v1/client/session", id=session)
-        until(lambda: site.publish("plant/a", "last").reason, (0).__eq__, "the sink has subscribed again")
+        assert site.publish("plant/a", "last").reason == 0
     site.drain()
     assert table.rows("encode(value, 'escape')", "WHERE length(value) = 4") == [{"encode": "last"}]
+    purged = site.report()["queue_dropped"]
+    assert purged > 0
+    assert table.count() + purged >= 31

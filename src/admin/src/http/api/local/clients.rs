@@ -3,12 +3,14 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use corqtt_bridges::{BridgeKind, BridgeReport};
 use corqtt_port::inspect::{self, Scan, Scanned};
 use corqtt_shards::{ClientReport, Outcome, Probe, ReplyTo};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::membership::own_name;
+use super::queue::purge;
 use crate::http::api::paging::{Found, Slice, Window};
 use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
@@ -320,6 +322,11 @@ async fn disconnect(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
 }
 
 async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
+    if is_configured_sink(sources, id).await {
+        // without its subscriptions, the sink would miss acknowledged messages until it has subscribed again
+        while !purge(sources, id).await?.complete {}
+        return Ok(ClientId { id: id.to_owned() });
+    }
     let probe = |to| Probe::EndSession(sources.scope.id(id), to);
     let outcome = sources.shards.order(probe).await?;
     sources.api.scans.clear();
@@ -330,6 +337,12 @@ async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
         )),
         Outcome::NotHere => Err(no_session(id)),
     }
+}
+
+async fn is_configured_sink(sources: &Sources, id: &str) -> bool {
+    let id = sources.scope.id(id);
+    let is_it = |bridge: &BridgeReport| bridge.kind == BridgeKind::Sink && bridge.session == *id;
+    sources.bridge_reports().await.iter().any(is_it)
 }
 
 pub(crate) fn no_session(id: &str) -> Failure {

@@ -108,7 +108,7 @@ async fn read(sources: &Sources, reading: &Reading) -> Result<QueuePage, Failure
 pub(crate) struct Purge {
     pub(super) purged: u64,
     /// False if the queue was too long for one request; repeat it.
-    complete: bool,
+    pub(super) complete: bool,
 }
 
 impl Sum for Purge {
@@ -120,7 +120,7 @@ impl Sum for Purge {
     }
 }
 
-async fn purge(sources: &Sources, id: &str) -> Result<Purge, Failure> {
+pub(super) async fn purge(sources: &Sources, id: &str) -> Result<Purge, Failure> {
     let purge = purge_session(sources, &client_id(sources, id)?, Instant::now()).await?;
     purge.ok_or_else(|| no_session(id))
 }
