@@ -11,3 +11,9 @@ onSubmit(find('#login'), async (credentials) => {
   const next = nextPage();
   location.assign(must_change ? url('/dashboard/profile', { next }) : (next ?? '/dashboard/overview'));
 });
+
+// A link from another site comes without the cookie, which is SameSite=Strict, but this page's own requests have it.
+// Without a login, the wanted page redirects; the 401 of /dashboard/session would be an error in the console.
+const wanted = nextPage() ?? '/dashboard/overview';
+const answer = await fetch(wanted, { redirect: 'manual', cache: 'no-store' }).catch(() => null);
+if (answer?.ok) location.replace(wanted);
