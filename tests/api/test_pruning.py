@@ -177,6 +177,12 @@ def test_retained_messages_go_unnoticed_except_those_published_since_the_preview
     assert prune(api, RETAINED, filter="$app/+")["deleted"] == 1
 
 
+def test_ctl_wants_a_unit_for_the_age_and_an_option_for_the_tenant(broker, tmp_path):
+    ctl = Ctl(tmp_path, url(broker))
+    assert "with a unit" in ctl.run("sessions", "prune", "--offline-for=7", status=2).stderr
+    assert "--tenant NAME" in ctl.run("retained", "--prune=$tenants/acme/#").stderr
+
+
 def test_a_time_in_the_future_does_not_block_later_messages(node):
     retain(node, "state")
     assert Api(node).delete(RETAINED, filter="state", as_of="2100-01-01T00:00:00Z")["deleted"] == 1

@@ -52,6 +52,8 @@ def test_the_time_moves_with_a_session_that_never_expires(own_cluster, tmp_path,
     assert list(found) == [old, young]
     assert found[old][0] != "node3"
     assert found[old][1] == pytest.approx(left_at, abs=2)
+    eventually(lambda: Api(first).get(SESSIONS, match="*")["problems"], [].__eq__, "the node without sessions is not missed")
+    assert "ended 2 offline sessions" in Ctl(tmp_path, url(first)).run("sessions", "prune", "--match=*", "--yes").stdout
 
 
 def test_sessions_end_on_all_nodes_unless_their_clients_have_returned(own_cluster):
@@ -76,11 +78,13 @@ def test_sessions_end_on_all_nodes_unless_their_clients_have_returned(own_cluste
 def test_a_node_that_misses_the_preview_keeps_its_sessions(own_cluster, tmp_path):
     cluster = own_cluster(cluster={"replicas": 1})
     first = cluster.nodes[0]
-    names = [sleeper(node, "t") for node in cluster.nodes]
+    names = [sleeper(node, "$share/g/jobs") for node in cluster.nodes]
     await_offline(first, names)
     cluster.nodes[2].stop()
     eventually(lambda: Api(first).get(SESSIONS, match="*")["missing_nodes"], ["node3"].__eq__, "the others have a lease")
+    assert admitted(first, V5, "publisher", clean=True, block=None)[0].publish("jobs", b"1", qos=1).reason == 0
     done = Ctl(tmp_path, url(first)).run("sessions", "prune", "--match=*", "--yes", status=7)
+    assert "$share/g/jobs may lose its last member" in done.stderr
     assert "ended 2 offline sessions" in done.stdout
     assert "the sessions of node3" in done.stderr
     cluster.bring_back(2)

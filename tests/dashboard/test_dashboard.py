@@ -178,15 +178,34 @@ def test_a_viewer_sees_no_control_that_changes_anything(spawn, tmp_path, page):
     fill(page, Username="eve", Password=PASSWORD)
     press(page, "Log in")
     expect(page.get_by_role("region", name="Health")).to_be_visible()
-    pages = (("clients", "sensor", []), ("retained", "value", ["View"]), ("publish", "Filter", ["Subscribe"]))
+    pages = (("clients", "sensor", ["Preview"]), ("retained", "value", ["View", "Preview"]), ("publish", "Filter", ["Subscribe"]))
     pages += (("clients?id=sensor", "Online", []), ("traces", "Traces need the role admin.", []), ("bans", "eve's car", []))
     for name, loaded, controls in pages:
         visit(page, node, name)
         expect(page.get_by_text(loaded, exact=True)).to_be_visible()
         expect(page.get_by_role("main").get_by_role("button").filter(has_not_text="Pause")).to_have_text(controls)
+    visit(page, node, "retained")
+    fill(page, Topic_filter="#")
+    press(page, "Preview")
+    expect(page.get_by_role("dialog")).to_contain_text("1 retained message")
+    expect(page.get_by_role("dialog").get_by_role("button")).to_have_text(["Close"])
+    press(page, "Close")
     press(page, "Log out")
     expect(page.get_by_role("heading", name="Log in")).to_be_visible()
     world.close()
+
+
+@pytest.mark.full
+def test_a_link_from_another_site_needs_no_second_login(spawn, page):
+    node = first_login(page, [spawn()])
+    host, port = node.http
+    target = f"http://{host}:{port}/dashboard/clients?search=meter"
+    page.goto(f"data:text/html,<a href='{target}'>Meters</a>")
+    with page.expect_request("**/dashboard/login?*"):
+        page.get_by_role("link").click()
+    expect(page.get_by_role("region", name="Sessions", exact=True)).to_be_visible()
+    assert page.url == target
+    page.close()
 
 
 def test_rates_and_bytes_have_no_false_precision(spawn, page):

@@ -26,7 +26,11 @@ def test_sessions_and_retained_messages_are_previewed_and_deleted(page, spawn):
 
     visit(page, node, "clients?sort=offline&offline_for=0")
     expect(row(page, "Sessions", "stays").locator("time")).to_be_visible()
-    fill(page, Client_id_pattern="old-*")
+    pruning = page.locator("#prune")
+    fill(pruning, Offline_for="7")
+    press(page, "Preview")
+    expect(pruning).to_contain_text("Give the age with a unit")
+    fill(pruning, Offline_for="", Client_id_pattern="old-*")
     press(page, "Preview")
     expect(dialog).to_contain_text("End 1 offline session?")
     expect(dialog).to_contain_text(f"$share/old-{MARKUP}/jobs loses its last member, and its backlog of 1 message")

@@ -65,13 +65,11 @@ pub(super) fn clients(context: &Context) -> Page {
             p class="hint" { "These are the clients without a tenant. To see a tenant's clients, choose the tenant above." }
         }
         (table("sessions", "Sessions", &columns))
-        @if context.is_admin {
-            form id="prune" class="panel inline" method="post" {
-                h2 { "End offline sessions" }
-                label { "Offline for" input name="offline_for" placeholder="7d" autocomplete="off" autocapitalize="none"; }
-                label { "Client id pattern" input name="match" placeholder="sensor-*" autocomplete="off" autocapitalize="none" spellcheck="false"; }
-                (submit("Preview"))
-            }
+        form id="prune" class="panel inline" method="post" {
+            h2 { "End offline sessions" }
+            label { "Offline for" input name="offline_for" placeholder="7d" autocomplete="off" autocapitalize="none"; }
+            label { "Client id pattern" input name="match" placeholder="sensor-*" autocomplete="off" autocapitalize="none" spellcheck="false"; }
+            (submit("Preview"))
         }
         (disconnects())
         (ban_list())

@@ -226,7 +226,7 @@ pub(super) fn subscriptions(context: &Context) -> Page {
     Page::new("subscriptions", "Subscriptions", content)
 }
 
-pub(super) fn retained(context: &Context) -> Page {
+pub(super) fn retained(_: &Context) -> Page {
     let columns = [
         ("topic", "Topic", ""),
         ("payload", "Payload", ""),
@@ -237,12 +237,10 @@ pub(super) fn retained(context: &Context) -> Page {
     let content = html! {
         (search("Search topics"))
         (table("retained", "Messages", &columns))
-        @if context.is_admin {
-            form id="prune" class="panel inline" method="post" {
-                h2 { "Delete by topic filter" }
-                (text("Topic filter", "filter", "plant/line-1/#"))
-                (submit("Preview"))
-            }
+        form id="prune" class="panel inline" method="post" {
+            h2 { "Delete by topic filter" }
+            (text("Topic filter", "filter", "plant/line-1/#"))
+            (submit("Preview"))
         }
     };
     Page::new("retained", "Retained", content)

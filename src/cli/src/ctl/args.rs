@@ -220,11 +220,17 @@ pub(super) enum SessionCommand {
 #[group(required = true, multiple = true)]
 pub(super) struct SessionSelection {
     /// Only sessions that have been offline for at least so long, such as 7d
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
     pub(super) offline_for: Option<Duration>,
     /// Only client ids that match as a whole: * stands for any text, and ? for one character
     #[arg(long = "match", value_name = "GLOB")]
     pub(super) pattern: Option<String>,
+}
+
+/// Needs a unit, since a number of days that is taken as seconds would select nearly all sessions.
+fn parse_age(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text)
+        .map_err(|_| "it takes a duration with a unit, such as 7d or 12h")
 }
 
 #[derive(Subcommand)]

@@ -66,6 +66,9 @@ pub(super) fn retained(ctl: &Context, filter: &str) -> Result<()> {
         is_per_node: false,
     };
     let preview = ctl.get(&subject.path)?;
+    if filter.starts_with("$tenants/") && number(&preview["count"]) == 0 {
+        tell("for a tenant's messages, give --tenant NAME, and the filter without $tenants/NAME/");
+    }
     let loss = format!(
         "this deletes {} of {}",
         counted(number(&preview["count"]), subject.noun),
@@ -115,11 +118,16 @@ fn show_preview(ctl: &Context, subject: &Subject, preview: &Value) {
             print(&format!("and {more} more"));
         }
     }
+    // a missing node may have another member
+    let loses = match items(&preview["missing_nodes"]).is_empty() {
+        true => "loses",
+        false => "may lose",
+    };
     for group in items(&preview["groups"]) {
         let (name, filter) = (plain(&group["group"]), plain(&group["filter"]));
         let backlog = counted(number(&group["backlog"]), "message");
         tell(&format!(
-            "$share/{name}/{filter} loses its last member, and its backlog of {backlog}"
+            "$share/{name}/{filter} {loses} its last member, and its backlog of {backlog}"
         ));
     }
     for problem in items(&preview["problems"]) {

@@ -78,7 +78,7 @@ pub(super) struct SessionPreview {
     wills: u64,
     /// The 10 that have left last.
     examples: Vec<Example>,
-    /// The shared groups that would lose their last member, and with it their backlog.
+    /// The shared groups that would lose their last member, and with it their backlog. A missing node may have another member.
     groups: Vec<LostBacklog>,
     #[serde(flatten)]
     gaps: Gaps,
@@ -231,6 +231,8 @@ impl<'a> Nodes<'a> {
             )]);
         };
         let mut asked = members(cluster);
+        // the sessions of an adopted node are on the others
+        asked.retain(|member| !(member.is_dead && cluster.is_adopted(member.node)));
         asked.retain(|member| {
             self.gaps
                 .missing_nodes

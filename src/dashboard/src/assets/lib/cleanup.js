@@ -32,7 +32,7 @@ const TIMEOUT_MS = 60_000;
  * Previews the retained messages that match a topic filter, asks, and deletes them. Failures are shown, and not thrown.
  * @param {string} filter
  * @param {string} [tenant] by default the page's
- * @returns {Promise<number | null>} how many were deleted; null if the user has cancelled, or the preview has failed
+ * @returns {Promise<number | null>} how many were deleted; null if the user has cancelled or is a viewer, or the preview has failed
  */
 export async function deleteRetained(filter, tenant = context.tenant) {
   return prune({
@@ -67,13 +67,14 @@ export async function endSessions(selection) {
 }
 
 /** @param {Preview & SessionDetails} preview */
-function describeSessions({ count: total, messages, wills, examples, groups }) {
+function describeSessions({ count: total, messages, wills, examples, groups, missing_nodes }) {
+  const loses = missing_nodes.length > 0 ? 'may lose' : 'loses';
   const willText = wills > 0 ? ` This publishes ${plural(wills, 'delayed will')}.` : '';
   return [
     exampleList(examples.map(({ id, offline_since }) => [literal(id), muted(' since '), time(offline_since)]), total),
     h('p', {}, `Their subscriptions and ${plural(messages, 'waiting message')} are lost.${willText} A client that returns meanwhile keeps its session.`),
     ...groups.map(({ group, filter, backlog }) =>
-      h('p', { class: 'partial' }, literal(`$share/${group}/${filter}`), ` loses its last member, and its backlog of ${plural(backlog, 'message')}.`),
+      h('p', { class: 'partial' }, literal(`$share/${group}/${filter}`), ` ${loses} its last member, and its backlog of ${plural(backlog, 'message')}.`),
     ),
   ];
 }
@@ -117,6 +118,11 @@ async function prune(subject) {
   if (preview.count === 0) {
     openDialog({ title: `No ${subject.noun} matches`, body: problemList(preview.problems) });
     return 0;
+  }
+  if (!context.isAdmin) {
+    const body = [...subject.describe(preview), ...problemList(preview.problems), h('p', {}, 'This is a preview. Deleting needs the role admin.')];
+    openDialog({ title: plural(preview.count, subject.noun), body });
+    return null;
   }
   const outcome = await confirmAndDelete(subject, preview);
   if (!outcome) return null;

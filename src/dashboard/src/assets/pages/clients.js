@@ -7,7 +7,7 @@ import { endSessions } from '../lib/cleanup.js';
 import { clientLink, disconnectButton, disconnectRow, isBridge, loadBridgeStates, place, sessionStatus } from '../lib/client-actions.js';
 import { find, h, render } from '../lib/dom.js';
 import { bytes, count, rate } from '../lib/format.js';
-import { field, onSubmit, optionalForm, parameter, setParameters } from '../lib/forms.js';
+import { field, onSubmit, parameter, setParameters } from '../lib/forms.js';
 import { MERGED_ROWS_MAX, pageOf, pagedTable, searchIn } from '../lib/table.js';
 import { actions, lines, link, literal, muted, time } from '../lib/widgets.js';
 
@@ -59,13 +59,11 @@ selectionForm.onchange = selectionForm.onsubmit = (/** @type {Event} */ event) =
   sessions.restart();
 };
 
-const pruneForm = optionalForm('#prune');
-if (pruneForm) {
-  onSubmit(pruneForm, async ({ offline_for, match }) => {
-    if (!offline_for && !match) throw new Error('give an age, a pattern, or both');
-    await endSessions({ offline_for, match });
-  });
-}
+onSubmit(find('#prune'), async ({ offline_for, match }) => {
+  if (!offline_for && !match) throw new Error('give an age, a pattern, or both');
+  if (Number(offline_for) > 0) throw new Error('give the age with a unit, such as 7d or 12h');
+  await endSessions({ offline_for, match });
+});
 
 searchIn(
   sessions,

@@ -4,7 +4,7 @@
 import { context, list, path, send } from '../lib/api.js';
 import { deleteRetained } from '../lib/cleanup.js';
 import { find, h } from '../lib/dom.js';
-import { notify, onSubmit, openDialog, optionalForm } from '../lib/forms.js';
+import { notify, onSubmit, openDialog } from '../lib/forms.js';
 import { preview, viewButton } from '../lib/payload.js';
 import { refreshAll } from '../lib/poll.js';
 import { pagedTable, searchIn } from '../lib/table.js';
@@ -40,12 +40,9 @@ function row(message) {
   return { key: topic, cells };
 }
 
-const pruneForm = optionalForm('#prune');
-if (pruneForm) {
-  onSubmit(pruneForm, async ({ filter }) => {
-    await deleteRetained(filter);
-  });
-}
+onSubmit(find('#prune'), async ({ filter }) => {
+  await deleteRetained(filter);
+});
 
 searchIn(
   pagedTable({
