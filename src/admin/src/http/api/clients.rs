@@ -13,9 +13,10 @@ use utoipa::IntoParams;
 
 use super::local::clients::{
     self, CLIENT, CLIENTS, CLIENTS_FROM, Client, ClientId, DISCONNECT, DISCONNECTS, Disconnect,
-    END_SESSION, Position, no_session,
+    Position, no_session,
 };
 use super::local::ranking::{self, DESCRIBE, RANK, Selection};
+use super::local::session_end::END_SESSION;
 use super::paging::{Found, Page, Paging, Window};
 use super::peers::{self, Envelope};
 use super::request::NodeRequest;

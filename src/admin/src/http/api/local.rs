@@ -20,6 +20,7 @@ pub(super) mod ranking;
 pub(super) mod rebalance;
 pub(crate) mod records;
 pub(super) mod retained;
+pub(super) mod session_end;
 pub(super) mod tenants;
 pub(super) mod topics;
 pub(crate) mod totals;

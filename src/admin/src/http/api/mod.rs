@@ -187,7 +187,7 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &local::clients::CLIENTS_FROM,
     &local::clients::DISCONNECT,
     &local::clients::DISCONNECTS,
-    &local::clients::END_SESSION,
+    &local::session_end::END_SESSION,
     &local::dead_letters::DEAD_LETTERS,
     &local::dead_letters::DELETE_LETTERS,
     &local::dead_letters::FETCH_LETTERS,

@@ -3,14 +3,12 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use corqtt_bridges::{BridgeKind, BridgeReport};
 use corqtt_port::inspect::{self, Scan, Scanned};
-use corqtt_shards::{ClientReport, Outcome, Probe, ReplyTo};
+use corqtt_shards::{ClientReport, Probe, ReplyTo};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::membership::own_name;
-use super::queue::purge;
 use crate::http::api::paging::{Found, Slice, Window};
 use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
@@ -35,10 +33,6 @@ pub(crate) const CLIENT: NodeRequest<String, Client> =
 pub(crate) const DISCONNECT: NodeRequest<String, ClientId> =
     NodeRequest::slow("Disconnect", |sources, id| {
         Box::pin(disconnect(sources, id))
-    });
-pub(crate) const END_SESSION: NodeRequest<String, ClientId> =
-    NodeRequest::slow("EndSession", |sources, id| {
-        Box::pin(end_session(sources, id))
     });
 pub(crate) const DISCONNECTS: NodeRequest<Searching, Vec<Disconnect>> =
     NodeRequest::slow("Disconnects", |sources, args| {
@@ -319,30 +313,6 @@ async fn disconnect(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
         true => Ok(ClientId { id: id.to_owned() }),
         false => Err(no_session(id)),
     }
-}
-
-async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
-    if is_configured_sink(sources, id).await {
-        // without its subscriptions, the sink would miss acknowledged messages until it has subscribed again
-        while !purge(sources, id).await?.complete {}
-        return Ok(ClientId { id: id.to_owned() });
-    }
-    let probe = |to| Probe::EndSession(sources.scope.id(id), to);
-    let outcome = sources.shards.order(probe).await?;
-    sources.api.scans.clear();
-    match outcome {
-        Outcome::Done => Ok(ClientId { id: id.to_owned() }),
-        Outcome::Refused(_) => Err(Failure::conflict(
-            "the session is connecting or moving to another node, or its node is cut off; try again",
-        )),
-        Outcome::NotHere => Err(no_session(id)),
-    }
-}
-
-async fn is_configured_sink(sources: &Sources, id: &str) -> bool {
-    let id = sources.scope.id(id);
-    let is_it = |bridge: &BridgeReport| bridge.kind == BridgeKind::Sink && bridge.session == *id;
-    sources.bridge_reports().await.iter().any(is_it)
 }
 
 pub(crate) fn no_session(id: &str) -> Failure {

@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Ends one session of this node.
+
+use corqtt_bridges::{BridgeKind, BridgeReport};
+use corqtt_shards::{Outcome, Probe};
+
+use super::clients::{ClientId, no_session};
+use super::queue::purge;
+use crate::http::api::request::NodeRequest;
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+pub(crate) const END_SESSION: NodeRequest<String, ClientId> =
+    NodeRequest::slow("EndSession", |sources, id| {
+        Box::pin(end_session(sources, id))
+    });
+
+async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
+    if is_configured_sink(sources, id).await {
+        // without its subscriptions, the sink would miss acknowledged messages until it has subscribed again
+        while !purge(sources, id).await?.complete {}
+        return Ok(ClientId { id: id.to_owned() });
+    }
+    let probe = |to| Probe::EndSession(sources.scope.id(id), to);
+    let outcome = sources.shards.order(probe).await?;
+    sources.api.scans.clear();
+    match outcome {
+        Outcome::Done => Ok(ClientId { id: id.to_owned() }),
+        Outcome::Refused(_) => Err(Failure::conflict(
+            "the session is connecting or moving to another node, or its node is cut off; try again",
+        )),
+        Outcome::NotHere => Err(no_session(id)),
+    }
+}
+
+async fn is_configured_sink(sources: &Sources, id: &str) -> bool {
+    let id = sources.scope.id(id);
+    let is_it = |bridge: &BridgeReport| bridge.kind == BridgeKind::Sink && bridge.session == *id;
+    sources.bridge_reports().await.iter().any(is_it)
+}
