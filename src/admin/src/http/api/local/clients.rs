@@ -4,7 +4,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use corqtt_port::inspect::{self, Scan, Scanned};
-use corqtt_shards::{ClientReport, Outcome, Probe, ReplyTo};
+use corqtt_shards::{ClientReport, Probe, ReplyTo};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -33,10 +33,6 @@ pub(crate) const CLIENT: NodeRequest<String, Client> =
 pub(crate) const DISCONNECT: NodeRequest<String, ClientId> =
     NodeRequest::slow("Disconnect", |sources, id| {
         Box::pin(disconnect(sources, id))
-    });
-pub(crate) const END_SESSION: NodeRequest<String, ClientId> =
-    NodeRequest::slow("EndSession", |sources, id| {
-        Box::pin(end_session(sources, id))
     });
 pub(crate) const DISCONNECTS: NodeRequest<Searching, Vec<Disconnect>> =
     NodeRequest::slow("Disconnects", |sources, args| {
@@ -316,19 +312,6 @@ async fn disconnect(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
     match is_found {
         true => Ok(ClientId { id: id.to_owned() }),
         false => Err(no_session(id)),
-    }
-}
-
-async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
-    let probe = |to| Probe::EndSession(sources.scope.id(id), to);
-    let outcome = sources.shards.order(probe).await?;
-    sources.api.scans.clear();
-    match outcome {
-        Outcome::Done => Ok(ClientId { id: id.to_owned() }),
-        Outcome::Refused(_) => Err(Failure::conflict(
-            "the session is connecting or moving to another node, or its node is cut off; try again",
-        )),
-        Outcome::NotHere => Err(no_session(id)),
     }
 }
 
