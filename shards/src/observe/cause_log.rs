@@ -153,8 +153,8 @@ impl Tally {
         self.sum += event.count;
         self.events += 1;
         if let Some((_, window, client)) = self.clients.iter_mut().find(|of| of.0 == event.key) {
-            // a flood is described once per millisecond
-            if window.last_ms != now_ms {
+            // a flood from one address is described once per millisecond
+            if window.last_ms != now_ms || client.address != event.victim.address {
                 client.describe(event.victim, event.detail);
             }
             return window.add(event.count, period_ms, now_ms);
