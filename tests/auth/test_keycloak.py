@@ -3,6 +3,7 @@
 
 import contextlib
 import json
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import jwt
@@ -101,9 +102,14 @@ def test_three_nodes_through_a_rotation_and_an_outage(keycloak, tmp_path):
     auth = {"way": 1, "datasource": "jwt", "conf-path": str(tmp_path / "jwt.yml")}
     cluster = Cluster(3, directory=tmp_path, at_once=True, level="info", more={"auth": auth})
 
+    rotated = threading.Event()
+
     def device(number):
         if number == DEVICES // 2:
             keycloak.rotate()
+            rotated.set()
+        # however long the rotation takes, each node must meet the new key before the outage
+        assert number < DEVICES * 3 // 4 or rotated.wait(120)
         user = keycloak.user("pump")
         return key_id(user), log_in(cluster.nodes[number % 3], user)
 
