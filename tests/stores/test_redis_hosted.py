@@ -17,7 +17,6 @@ from harness.redis import Redis, store_flags
 from harness.redis_hosted import ClusterNode, Front, Sentinel, follow, until
 from harness.wire import PUBACK, Wire, ack, opened, persistent, publish
 
-ASK_MASTER = ("SENTINEL", "get-master-addr-by-name", "main")
 pytestmark = pytest.mark.skipif(bool(os.environ.get("CORQTT_TEST_DOUBLES")), reason="the doubles keep nothing")
 
 
@@ -232,7 +231,8 @@ def test_a_failover_under_load_loses_nothing_acknowledged(own, start, way):
     def fail_over():
         if way == "sentinel-planned":
             until("a failover begins", lambda: sentinel.command("SENTINEL", "FAILOVER", "main") == b"+OK\r\n")
-            until("Sentinel has switched", lambda: b"\n%d\r" % master.port not in sentinel.command(*ASK_MASTER))
+            # Sentinel names the new master up to a second later, and the other replica follows the old one until then.
+            until("a replica is promoted", lambda: b"connected_slaves:2" not in master.command("INFO", "replication"))
             return
         master.kill()
         if way == "address":

@@ -3,6 +3,7 @@
 //!
 //! The Redis library's own Sentinel client connects without a timeout, so one silent Sentinel would block a failover.
 
+use std::collections::HashMap;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
@@ -17,6 +18,15 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Host and port; `None` for a name that the Sentinel does not monitor.
 type Answer = Option<(String, u16)>;
+
+/// What one Sentinel knows of failovers.
+struct Configuration {
+    /// Rises with each failover.
+    epoch: u64,
+    master: Server,
+    /// The master that this Sentinel is replacing now.
+    failing_over: Option<Server>,
+}
 
 /// One Sentinel of a deployment.
 pub struct Sentinel<'a> {
@@ -39,6 +49,22 @@ impl Connector {
             server,
         };
         servers.map(sentinel).collect()
+    }
+
+    /// Whether Sentinel has replaced `master`, or is replacing it. Asks every Sentinel, because at first only the one
+    /// that leads a failover knows of it. Sentinels that do not answer are left out.
+    pub fn is_failing_over(&self, master: &Server) -> bool {
+        let sentinels = self.sentinels();
+        let answers = sentinels.iter().map(Sentinel::configuration);
+        let configurations: Vec<_> = answers.filter_map(Result::ok).collect();
+        let has_begun = configurations
+            .iter()
+            .any(|configuration| configuration.failing_over.as_ref() == Some(master));
+        // Sentinels of one epoch mean the same server, even if they spell its address differently
+        let newest = configurations
+            .iter()
+            .max_by_key(|configuration| (configuration.epoch, configuration.master == *master));
+        has_begun || newest.is_some_and(|configuration| configuration.master != *master)
     }
 }
 
@@ -64,15 +90,33 @@ impl Sentinel<'_> {
     fn ask(&self, connection: &mut Option<Connection>) -> Result<Server, Error> {
         let mut open = match connection.take() {
             Some(open) => open,
-            None => {
-                let opened = self.client()?.get_connection_with_timeout(TIMEOUT);
-                opened.map_err(|error| self.failed(error))?
-            }
+            None => self.connect()?,
         };
-        open.set_read_timeout(Some(TIMEOUT))?;
         let master = self.read(self.question().query(&mut open))?;
         *connection = Some(open);
         Ok(master)
+    }
+
+    fn configuration(&self) -> Result<Configuration, Error> {
+        let mut connection = self.connect()?;
+        let mut state = cmd("SENTINEL");
+        state.arg("master").arg(&self.settings.master_name);
+        let state: HashMap<String, String> = state.query(&mut connection)?;
+        let field = |name: &str| state.get(name).map_or("", String::as_str);
+        // until a failover has ended, these fields have the old master's address
+        let monitored = Server::parse(&format!("{}:{}", field("ip"), field("port")));
+        Ok(Configuration {
+            epoch: field("config-epoch").parse().unwrap_or(0),
+            master: self.ask(&mut Some(connection))?,
+            failing_over: monitored.filter(|_| field("flags").contains("failover_in_progress")),
+        })
+    }
+
+    fn connect(&self) -> Result<Connection, Error> {
+        let opened = self.client()?.get_connection_with_timeout(TIMEOUT);
+        let connection = opened.map_err(|error| self.failed(error))?;
+        connection.set_read_timeout(Some(TIMEOUT))?;
+        Ok(connection)
     }
 
     fn client(&self) -> Result<redis::Client, Error> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use corqtt_redis::{Cause, Connector, Error, MasterWatch, REDIRECTIONS_MAX, Server};
 use corqtt_settings::RedisSettings;
-use redis::{Connection, FromRedisValue, RedisResult, Script, ToRedisArgs, Value, cmd};
+use redis::{Connection, FromRedisValue, RedisResult, Role, Script, ToRedisArgs, Value, cmd};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The read and write timeout: long enough for a large commit while Redis rewrites its file, and shorter than the
@@ -56,6 +56,8 @@ pub(super) struct MasterConnection {
     watch: Option<MasterWatch>,
     /// Sentinel's new master, to be tried first.
     announced: Option<Server>,
+    /// The master's replicas when Sentinel last confirmed it; `None` on a new connection.
+    confirmed_replicas: Option<Vec<Server>>,
     /// `EVALSHA` or `SCRIPT` is denied, so scripts are sent whole.
     sends_source: Cell<bool>,
 }
@@ -73,6 +75,7 @@ impl MasterConnection {
             learned_at: Instant::now(),
             watch: None,
             announced: None,
+            confirmed_replicas: None,
             sends_source: Cell::new(false),
         })
     }
@@ -128,6 +131,7 @@ impl MasterConnection {
         for _ in 0..REDIRECTIONS_MAX {
             let Err(error) = self.open(server.as_ref()) else {
                 self.server = server;
+                self.confirmed_replicas = None;
                 self.learn_cluster();
                 return Ok(());
             };
@@ -235,6 +239,32 @@ impl MasterConnection {
         let text = format!("Sentinel names {master} as the new master");
         self.announced = Some(master);
         Err(Error::new(Cause::Replica, text))
+    }
+
+    /// Disconnects and fails if Sentinel has promoted a replica, which then lacks what was written since.
+    ///
+    /// After a planned failover the other replicas go on confirming the old master's writes. But the promoted one has
+    /// left that master, so the Sentinels need to be asked only when its replicas change.
+    pub(super) fn confirm_master(&mut self) -> Result<(), Error> {
+        let (Some(_), Some(master)) = (&self.watch, &self.server) else {
+            return Ok(());
+        };
+        let replicas = match self.optional(|connection| cmd("ROLE").query(connection))? {
+            Some(Role::Primary { replicas, .. }) => replicas,
+            _ => Vec::new(),
+        };
+        let replicas = replicas.into_iter().map(|replica| Server {
+            host: replica.ip,
+            port: replica.port,
+        });
+        let replicas = Some(replicas.collect());
+        if replicas != self.confirmed_replicas && self.connector.is_failing_over(master) {
+            self.disconnect();
+            let text = format!("Sentinel is replacing the master {master}");
+            return Err(Error::new(Cause::Replica, text));
+        }
+        self.confirmed_replicas = replicas;
+        Ok(())
     }
 
     /// Runs a script by its hash, or by its source if the server denies that.

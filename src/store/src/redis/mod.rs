@@ -377,7 +377,7 @@ impl Redis {
 
     /// Waits until `redis.replicas` replicas have the last commit, so that a failover cannot lose it. Does nothing
     /// during the restore.
-    fn await_replicas(&self) -> Result<()> {
+    fn await_replicas(&mut self) -> Result<()> {
         if self.replicas == 0 || !self.serves {
             return Ok(());
         }
@@ -386,7 +386,9 @@ impl Redis {
         wait.cmd("EVAL").arg(TOUCH).arg(1).arg(writer).ignore();
         wait.cmd("WAIT").arg(self.replicas).arg(REPLICAS_TIMEOUT_MS);
         match self.ask(|connection| wait.query::<(u64,)>(connection)) {
-            Ok((have,)) if have >= u64::from(self.replicas) => Ok(()),
+            Ok((have,)) if have >= u64::from(self.replicas) => {
+                Ok(self.connection.confirm_master()?)
+            }
             Ok((have,)) => {
                 // the replicas may follow another master by now
                 self.connection.disconnect();
