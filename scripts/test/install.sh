@@ -56,6 +56,14 @@ install_npm() {
   fi
 }
 
+# Arguments: folders with go.mod. Unlike cargo, pip and npm, Go does not repeat a download that timed out.
+install_go_modules() {
+  local module
+  for module in "$@"; do
+    go -C "$module" mod download || go -C "$module" mod download || go -C "$module" mod download
+  done
+}
+
 # Argument: the folder that gets it. Debian has MariaDB only.
 install_mysql() {
   if [ ! -x "$1/bin/mysqld" ]; then

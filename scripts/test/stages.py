@@ -67,7 +67,7 @@ def lint(full: bool) -> Iterator[Job]:
         *(Job(f"{script}-check", [f"scripts/{script}.py", "--check"], Load.CHECK) for script in MUTANTS),
     ):
         yield dataclasses.replace(check, quick=check)
-    linters = {"shell": [tools.SHELLCHECK], "go": [], "javascript": [tools.NODE_LINTERS]}
+    linters = {"shell": [tools.SHELLCHECK], "go": [tools.GO_MODULES], "javascript": [tools.NODE_LINTERS]}
     for language, needs in linters.items():
         yield Job(f"lint-{language}", ["scripts/lint/lint.sh", language], Load.BACKGROUND, needs)
     skip = None if tools.has_program("systemd-analyze") else "systemd-analyze is not installed"

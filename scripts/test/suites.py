@@ -98,7 +98,8 @@ def mqtt_js(variant: Variant) -> Job:
 
 def paho_go(variant: Variant) -> Job:
     command = ["go", "test", "-count=1", "-v", "./..."]
-    return Job(f"go-{variant}", command, needs=[variant.binary], env=variant.env, cwd=ROOT / "tests/pahogo", count=count_go)
+    needs = [variant.binary, tools.GO_MODULES]
+    return Job(f"go-{variant}", command, needs=needs, env=variant.env, cwd=ROOT / "tests/pahogo", count=count_go)
 
 
 def simulate(name: str, seeds: int, *flags: str) -> Job:

@@ -121,6 +121,9 @@ PYTHON = Job("python-packages", [INSTALL, "python"], Load.SETUP, [PYTHON_VENV])
 QUICK_PYTHON = Job("python-packages-quick", PYTHON.command, Load.SETUP, PYTHON.needs, {"PYTHON_LIST": "requirements-quick.txt"})
 NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
 NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
+GO_FOLDERS = ("bench/paho", "tests/pahogo", "tests/applications/clients/autopaho")
+# Not left to the linter: at its low priority, a download can miss Go's deadline for a TLS handshake.
+GO_MODULES = Job("go-modules", [INSTALL, "go_modules", *GO_FOLDERS], Load.SETUP)
 MYSQL_8 = Job("mysql", [INSTALL, "mysql", MYSQL], Load.SETUP, optional="MySQL 8 comes from conda-forge and needs micromamba")
 KEYCLOAK = Job("keycloak", [INSTALL, "keycloak", paths.KEYCLOAK], Load.SETUP, [JDK, MAVEN])
 HELM_AND_COMPOSE = Job(
