@@ -226,7 +226,7 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context
         let refused = outcomes.iter().filter_map(Outcome::cause);
         let errors = refused.filter(|(_, awaits_restart)| !awaits_restart);
         let errors = String::from_iter(errors.map(|(why, _)| format!("{why}\n")));
-        context.notifier.reloaded(&errors);
+        context.notifier.write_reload_errors(&errors);
     }
     drop(requests);
     let drain_max = context.settings.limits.drain_timeout;

@@ -22,7 +22,7 @@ impl Rest {
     }
 
     /// Notes a count of the log's written bytes, and returns whether that count has hardly changed for `window`.
-    pub(crate) fn poll(&mut self, written_bytes: u64, window: Duration) -> bool {
+    pub(crate) fn poll_at_rest(&mut self, written_bytes: u64, window: Duration) -> bool {
         if written_bytes.abs_diff(self.written_bytes) >= WINDOW_BYTES {
             (self.since, self.written_bytes) = (Instant::now(), written_bytes);
         }

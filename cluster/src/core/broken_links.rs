@@ -46,7 +46,7 @@ impl BrokenLinks {
     }
 
     /// This node counts as a relay for as long as the result lives.
-    pub(super) fn count_tunnel(&self) -> Arc<()> {
+    pub(super) fn relay_guard(&self) -> Arc<()> {
         Arc::clone(&self.tunnels)
     }
 

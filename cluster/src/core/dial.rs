@@ -122,7 +122,7 @@ async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called
             biased;
             Some(link) = std::future::ready(replacement.take()) => (link, None),
             link = redialling => (link, None),
-            found = relay::find(&dialler, peer, address) => found,
+            found = relay::find_link(&dialler, peer, address) => found,
         };
         name = Hello::decode(link.answer()).map(|answer| answer.name);
         match relay.map(|relay| shared.name_of(relay)) {

@@ -166,7 +166,7 @@ impl Shared {
             let not_joined = gossip.join(Vec::from_iter(wanted), is_back).await;
             let news = {
                 let mut failures = lock(&self.join_failures);
-                let news = failures.news(not_joined, Instant::now());
+                let news = failures.record_attempt(not_joined, Instant::now());
                 failures.set_reached(&self.settings.seeds);
                 news
             };

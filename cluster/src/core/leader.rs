@@ -40,7 +40,9 @@ impl Shared {
         let mut leaderless = Leaderless::new(Instant::now());
         loop {
             self.raft.check_quorum(Instant::now()).await;
-            if let Some(reason) = leaderless.news(self.not_ready_reason(), Instant::now()) {
+            if let Some(reason) =
+                leaderless.poll_reason_to_log(self.not_ready_reason(), Instant::now())
+            {
                 log::warn!(cause = reason; "this node waits for its cluster");
             }
             let leader = self.raft.leader();

@@ -52,7 +52,11 @@ impl JoinFailure {
 
 impl JoinFailures {
     /// Records this attempt's failures, and returns those that are new or have a new cause.
-    pub(super) fn news(&mut self, not_joined: Vec<NotJoined>, now: Instant) -> Vec<NotJoined> {
+    pub(super) fn record_attempt(
+        &mut self,
+        not_joined: Vec<NotJoined>,
+        now: Instant,
+    ) -> Vec<NotJoined> {
         let (logged, mut news) = (std::mem::take(&mut self.failing), Vec::new());
         for (target, cause) in not_joined {
             let before = logged.get(&target);
@@ -110,7 +114,7 @@ impl Leaderless {
     }
 
     /// Returns the not-ready reason if it should be logged now. Pass `None` while there is a leader.
-    pub(super) fn news(
+    pub(super) fn poll_reason_to_log(
         &mut self,
         reason: Option<&'static str>,
         now: Instant,
@@ -139,7 +143,7 @@ mod tests {
                 .collect()
         };
         let mut failures = JoinFailures::default();
-        let mut news = |not_joined| failures.news(not_joined, Instant::now());
+        let mut news = |not_joined| failures.record_attempt(not_joined, Instant::now());
         let both = failed(&[("a:1", "refused"), ("b:1", "refused")]);
         assert_eq!(news(both.clone()), both);
         assert_eq!(news(both), []);
@@ -155,7 +159,8 @@ mod tests {
     fn a_node_without_a_leader_logs_each_reason_once_and_after_a_delay() {
         let began = Instant::now();
         let mut leaderless = Leaderless::new(began);
-        let mut news = |reason, secs| leaderless.news(reason, began + Duration::from_secs(secs));
+        let mut news =
+            |reason, secs| leaderless.poll_reason_to_log(reason, began + Duration::from_secs(secs));
         assert_eq!(news(Some(NO_CLUSTER), 9), None);
         assert_eq!(news(Some(NO_CLUSTER), 10), Some(NO_CLUSTER));
         assert_eq!(news(Some(NO_CLUSTER), 11), None);

@@ -34,7 +34,7 @@ const HOLD_MAX: Duration = Duration::from_secs(320);
 
 /// Looks for a node that reaches `peer`, until there is a link. Returns the link and its relay, which is `None` if the peer
 /// has answered directly after all.
-pub(super) async fn find(
+pub(super) async fn find_link(
     dialler: &Dialler,
     peer: NodeId,
     address: SocketAddr,
@@ -97,7 +97,7 @@ impl Shared {
         if let Ok(onward) = self.ask_for_tunnel(target, target).await
             && let Ok(back) = request.accept_tunnel().await
         {
-            let _counted = self.broken_links.count_tunnel();
+            let _counted = self.broken_links.relay_guard();
             back.splice(onward).await;
         }
     }

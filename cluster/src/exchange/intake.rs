@@ -35,7 +35,7 @@ struct Watermarks {
 
 impl Watermarks {
     /// Raises the stream's watermark. Returns false if `serial` is a repeat.
-    fn note(&mut self, serial: Serial) -> bool {
+    fn raise(&mut self, serial: Serial) -> bool {
         if self.streams.get(&serial.stream) >= Some(&serial.number) {
             return false;
         }
@@ -99,7 +99,7 @@ impl Intake {
     /// Raises a watermark for a message that reached the shards by another path, such as the store. Returns false for a
     /// repeat.
     pub fn note(&self, serial: Serial) -> bool {
-        lock(&self.watermarks).note(serial)
+        lock(&self.watermarks).raise(serial)
     }
 
     /// Whether the shards have received the will with this id for their non-shared subscriptions. Only the latest wills are
@@ -135,7 +135,7 @@ impl Intake {
         for item in &mut batch.items {
             if let Item::Publish(publish) = item
                 && let Some(serial) = publish.dedup_serial()
-                && !watermarks.note(serial)
+                && !watermarks.raise(serial)
             {
                 match &mut publish.label {
                     // the serial would lower the stored watermark

@@ -368,7 +368,7 @@ impl Machine {
     }
 
     /// Withdraws a claim. Returns [`Verdict::Void`], or the claim's verdict if the claim was applied first.
-    pub(super) fn unclaimed(
+    pub(super) fn withdraw_claim(
         &mut self,
         node: NodeId,
         incarnation: Incarnation,

@@ -185,7 +185,7 @@ impl Machine {
                 return self.claim(index, claim, Some(name)).map(Answer::Claim);
             }
             Entry::Unclaimed { node, boot, number } => {
-                return self.unclaimed(node, boot, number).map(Answer::Claim);
+                return self.withdraw_claim(node, boot, number).map(Answer::Claim);
             }
             Entry::Freeze {
                 client_id,

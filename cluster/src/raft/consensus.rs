@@ -194,7 +194,7 @@ async fn maintain(
         // does nothing on a follower
         raft.trigger().heartbeat().await?;
         let written_bytes = tables.compaction(Compaction::bytes_since_snapshot);
-        let is_at_rest = rest.poll(written_bytes, SNAPSHOT_REST);
+        let is_at_rest = rest.poll_at_rest(written_bytes, SNAPSHOT_REST);
         if tables.compaction(|compaction| compaction.is_snapshot_due(is_at_rest)) {
             raft.trigger().snapshot().await?;
         }

@@ -388,7 +388,7 @@ impl Segments {
     /// Allocates space for records of this size. If a new segment begins, its first record has `head`.
     pub(super) fn reserve(&mut self, bytes: u64, head: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
         self.is_promised = bytes > 0;
-        self.prepare(bytes, scaled(SEGMENT_BYTES), head)
+        self.allocate_space(bytes, scaled(SEGMENT_BYTES), head)
     }
 
     /// Begins a new segment early, so that the last one can be deleted although few records follow.
@@ -399,7 +399,7 @@ impl Segments {
         if self.last.bytes < bytes_min || self.is_promised || !has_room() {
             return Ok(());
         }
-        match self.prepare(0, bytes_min, head) {
+        match self.allocate_space(0, bytes_min, head) {
             // the next entry finds the disk full too, and is refused
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => Ok(()),
             prepared => prepared,
@@ -407,7 +407,7 @@ impl Segments {
     }
 
     /// Allocates `bytes`, in a new segment if the last one has `segment_bytes`.
-    fn prepare(
+    fn allocate_space(
         &mut self,
         bytes: u64,
         segment_bytes: u64,

@@ -182,7 +182,7 @@ impl Task {
     fn seal_at_rest(&mut self) -> io::Result<()> {
         let mut log = self.replica.log();
         let window = self.leader.as_ref().map_or(FOLLOWER_REST, |_| LEADER_REST);
-        match self.rest.poll(log.written_bytes(), window) {
+        match self.rest.poll_at_rest(log.written_bytes(), window) {
             true => log.seal_early(),
             false => Ok(()),
         }

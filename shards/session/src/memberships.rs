@@ -97,7 +97,7 @@ impl Memberships {
         *self.away_since_ms.get_or_insert(now_ms)
     }
 
-    pub(crate) fn reserve(&mut self, ids: &[PacketId]) {
+    pub(crate) fn reserve_packet_ids(&mut self, ids: &[PacketId]) {
         if self.returned.len() + ids.len() > RETURNED_MAX {
             self.returned.clear();
         }

@@ -82,7 +82,7 @@ impl<T> PacketIds<T> {
 
     /// The number of slots: live entries, and the holes that removed entries left.
     #[inline]
-    pub(crate) fn slots(&self) -> usize {
+    pub(crate) fn slot_count(&self) -> usize {
         self.slots.len()
     }
 
@@ -139,12 +139,12 @@ impl<T> PacketIds<T> {
         self.slots.push_back((id, Some(entry)));
         self.live += 1;
         if self.slots.capacity() > SLOTS_FREE {
-            self.count();
+            self.update_counted_bytes();
         }
     }
 
     /// Updates the counted memory of the slots and the index.
-    fn count(&mut self) {
+    fn update_counted_bytes(&mut self) {
         let slots = self.slots.capacity() * size_of::<(PacketId, Option<T>)>();
         let index = self.index.as_ref().map_or(0, |index| {
             index.positions.capacity() * size_of::<(PacketId, u32)>()
@@ -324,7 +324,7 @@ mod tests {
             assert_eq!(ids.remove(scattered(value)), Some(value));
             assert!(!ids.contains(scattered(value)));
         }
-        assert_eq!(ids.slots(), 0);
+        assert_eq!(ids.slot_count(), 0);
         assert!(ids.index.is_none());
     }
 
@@ -353,7 +353,7 @@ mod tests {
             ids.push(id(value), value);
         }
         ids.remove(id(5));
-        let mut left = ids.slots() as u32;
+        let mut left = ids.slot_count() as u32;
         let mut walked = Vec::new();
         while let Some((id, _)) = ids.oldest_of_last(&mut left) {
             walked.push(id.value());

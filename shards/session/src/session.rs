@@ -411,7 +411,7 @@ impl Session {
                 self.releases_due |= flight.resume();
             }
         }
-        self.resend = self.outbound.slots() as u32;
+        self.resend = self.outbound.slot_count() as u32;
         self.fresh = 0;
         if let Some(memberships) = &mut self.memberships {
             memberships.handle_opened();

@@ -72,7 +72,7 @@ impl Burst {
 
     /// Sets the ceiling by comparison with the whole burst `before`.
     #[cold]
-    fn compare(&mut self, before: &Self) {
+    fn update_ceiling(&mut self, before: &Self) {
         let is_resized = self.held.max(before.held) >= 2 * self.held.min(before.held);
         self.is_serial = self.has_pace_of(before) && (is_resized || before.is_serial);
         if self.is_serial && is_resized {
@@ -163,7 +163,7 @@ impl Window {
 
     /// Notes that the member may get a message now.
     #[inline]
-    pub(crate) const fn offer(&mut self, now: crate::Now) {
+    pub(crate) const fn note_eligible(&mut self, now: crate::Now) {
         if self.held == 0 || self.since_ms == 0 {
             self.silent_since_ms = now.mono_ms;
             if self.since_ms == 0 {
@@ -225,7 +225,7 @@ impl Window {
             },
         };
         if silence_ms >= BATCH_SILENCE_MS {
-            self.burst.compare(&self.last_whole);
+            self.burst.update_ceiling(&self.last_whole);
         }
     }
 
@@ -247,7 +247,7 @@ mod tests {
 
     fn fill(window: &mut Window, mono_ms: u64) {
         let wall_ms = mono_ms;
-        window.offer(Now { mono_ms, wall_ms });
+        window.note_eligible(Now { mono_ms, wall_ms });
         while window.held() < window.size(mono_ms).min(8192) {
             window.handle_sent();
         }

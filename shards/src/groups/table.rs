@@ -361,14 +361,14 @@ impl Groups {
         });
     }
 
-    pub(crate) fn expect(&mut self, ticket: u32, count: u16) {
+    pub(crate) fn expect_answers(&mut self, ticket: u32, count: u16) {
         if let Some(loan) = &mut self.loans[ticket as usize] {
             loan.answers_due += count;
         }
     }
 
     /// Counts an answer. After the last one, returns the message and whether it was refused.
-    pub(crate) fn confirm(&mut self, ticket: u32, is_refused: bool) -> Option<(Lent, bool)> {
+    pub(crate) fn count_answer(&mut self, ticket: u32, is_refused: bool) -> Option<(Lent, bool)> {
         let loan = self.loans[ticket as usize].take_if(|loan| {
             loan.is_refused |= is_refused;
             loan.answers_due -= 1;

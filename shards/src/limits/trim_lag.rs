@@ -12,7 +12,12 @@ pub(crate) struct TrimLag {
 
 impl TrimLag {
     /// Takes the bytes by which the node's queues exceed `queued-bytes`, and returns whether publishers have to wait.
-    pub(crate) fn holds(&mut self, excess_bytes: u64, bytes_max: u64, now_ms: u64) -> bool {
+    pub(crate) fn poll_backpressure(
+        &mut self,
+        excess_bytes: u64,
+        bytes_max: u64,
+        now_ms: u64,
+    ) -> bool {
         if excess_bytes < bytes_max {
             self.least = None;
         } else if self.least.is_none_or(|(least, _)| excess_bytes < least) {
@@ -30,12 +35,12 @@ mod tests {
     #[test]
     fn publishers_wait_only_while_a_large_excess_shrinks() {
         let mut lag = TrimLag::default();
-        assert!(!lag.holds(99, 100, 0));
-        assert!(lag.holds(300, 100, 0));
-        assert!(lag.holds(200, 100, 900));
-        assert!(lag.holds(250, 100, 1800));
-        assert!(!lag.holds(240, 100, 1900));
-        assert!(!lag.holds(0, 100, 2000));
-        assert!(lag.holds(300, 100, 2000));
+        assert!(!lag.poll_backpressure(99, 100, 0));
+        assert!(lag.poll_backpressure(300, 100, 0));
+        assert!(lag.poll_backpressure(200, 100, 900));
+        assert!(lag.poll_backpressure(250, 100, 1800));
+        assert!(!lag.poll_backpressure(240, 100, 1900));
+        assert!(!lag.poll_backpressure(0, 100, 2000));
+        assert!(lag.poll_backpressure(300, 100, 2000));
     }
 }

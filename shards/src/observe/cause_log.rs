@@ -80,7 +80,7 @@ pub struct AffectedClient {
 }
 
 impl AffectedClient {
-    pub(crate) fn describe(&mut self, victim: &Victim<'_>, detail: &dyn Display) {
+    pub(crate) fn set_details(&mut self, victim: &Victim<'_>, detail: &dyn Display) {
         self.tenant = victim.namespace.map_or("", namespace::tenant).into();
         self.id = shortened(victim.id).into();
         self.username = shortened(victim.username).into();
@@ -155,13 +155,13 @@ impl Tally {
         if let Some((_, window, client)) = self.clients.iter_mut().find(|of| of.0 == event.key) {
             // a flood from one address is described once per millisecond
             if window.last_ms != now_ms || client.address != event.victim.address {
-                client.describe(event.victim, event.detail);
+                client.set_details(event.victim, event.detail);
             }
             return window.add(event.count, period_ms, now_ms);
         }
         if let Some((key, window, client)) = self.place_for(event) {
             (*key, *window) = (event.key, event.of_victim);
-            client.describe(event.victim, event.detail);
+            client.set_details(event.victim, event.detail);
             client.other_address = None;
         }
     }

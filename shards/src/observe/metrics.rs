@@ -173,11 +173,11 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn lingers(&mut self) {
+    pub(crate) fn increment_lingering(&mut self) {
         self.lingering += 1;
     }
 
-    pub(crate) fn lingered(&mut self) {
+    pub(crate) fn decrement_lingering(&mut self) {
         self.lingering -= 1;
     }
 
@@ -287,7 +287,7 @@ impl Metrics {
 
     #[inline]
     pub(crate) fn waits_for_store(&mut self, token: Token) {
-        self.waits.store(token, self.turns.now_ns());
+        self.waits.time_commit(token, self.turns.now_ns());
     }
 
     pub(crate) fn store_committed(&mut self, upto: Token) {
@@ -410,7 +410,7 @@ impl Waits {
 
     /// Starts timing the wait for a commit, unless another is being timed.
     #[inline]
-    fn store(&mut self, token: Token, now_ns: u64) {
+    fn time_commit(&mut self, token: Token, now_ns: u64) {
         self.store.get_or_insert((token, now_ns));
     }
 

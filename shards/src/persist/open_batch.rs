@@ -28,8 +28,8 @@ const RETAINED_MAX: usize = 100_000;
 
 /// The token of a commit that something waits for.
 ///
-/// The queues for a commit require this type, and only [`OpenBatch::awaited`] makes one, so no wait can forget to end the
-/// commit delay. The exception is the wait of a receipt, which subscribers' acknowledgements can end too.
+/// The queues for a commit require this type, and only [`OpenBatch::await_commit`] makes one, so no wait can forget to end
+/// the commit delay. The exception is the wait of a receipt, which subscribers' acknowledgements can end too.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Awaited(Token);
 
@@ -85,7 +85,7 @@ impl OpenBatch {
     }
 
     /// Returns [`Self::last_token`] for something that waits for that commit, and ends the hold of this batch.
-    pub(super) fn awaited(&mut self) -> Awaited {
+    pub(super) fn await_commit(&mut self) -> Awaited {
         self.end_hold();
         Awaited(self.last_token())
     }
@@ -109,17 +109,17 @@ impl OpenBatch {
     }
 
     /// Operations in the batch.
-    pub(crate) fn operations(&self) -> usize {
+    pub(crate) fn operation_count(&self) -> usize {
         self.ops.len()
     }
 
     /// Operations that were added, including those that were taken out again.
-    pub(crate) fn positions(&self) -> usize {
+    pub(crate) fn position_count(&self) -> usize {
         self.ops.slots()
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        self.positions() == 0 && self.ops.queue_ops().is_empty()
+        self.position_count() == 0 && self.ops.queue_ops().is_empty()
     }
 
     /// Whether the batch has grown so large that the shard refuses what would add more, such as persistent clients.
@@ -227,7 +227,7 @@ impl OpenBatch {
                 packet_id: Some(_),
                 ..
             } if delivery.qos == QoS::AtLeastOnce => {
-                let position = self.positions();
+                let position = self.position_count();
                 self.in_flight.insert(session, *seq, position as u32);
                 self.delay.handle_sent(session, *seq, position, now_ms);
             }
@@ -253,7 +253,7 @@ impl OpenBatch {
     ) {
         let cancelled = self.in_flight.remove(session, seq).map(|at| at as usize);
         self.delay
-            .handle_acknowledged(session, seq, cancelled, self.positions(), now_ms);
+            .handle_acknowledged(session, seq, cancelled, self.position_count(), now_ms);
         let Some(position) = cancelled else {
             self.ops.push(Op::Changed {
                 client_id: client_id(),
@@ -272,7 +272,10 @@ impl OpenBatch {
 
     /// What to do with the batch now. A batch whose operations were all cancelled is not held.
     pub(super) fn poll(&mut self, now_ms: u64) -> Decision {
-        match self.delay.poll(now_ms, self.positions(), &self.in_flight) {
+        match self
+            .delay
+            .poll(now_ms, self.position_count(), &self.in_flight)
+        {
             Decision::Hold if self.ops.is_empty() => Decision::Flush,
             Decision::Flush if !self.ops.is_empty() && self.group.poll(now_ms) => Decision::Hold,
             decision => decision,
@@ -290,7 +293,7 @@ impl OpenBatch {
     /// Takes all operations, and opens the next batch.
     pub(super) fn take_all(&mut self, now_ms: u64) -> Batch {
         self.group.begin(now_ms);
-        self.delay.begin(self.positions());
+        self.delay.begin(self.position_count());
         self.push_sent_transfers();
         self.in_flight.clear();
         (self.retained, self.message_bytes) = (0, 0);
@@ -301,13 +304,14 @@ impl OpenBatch {
     /// Takes the acknowledgements of stored messages, if there are any. The messages in flight move on to the next batch. If
     /// they were written too, their acknowledgements would need another commit, and so on for ever.
     pub(super) fn take_acks(&mut self, now_ms: u64) -> Option<Batch> {
-        self.delay.begin(self.positions());
+        self.delay.begin(self.position_count());
         self.sent_transfers
             .retain(|(session, _, seq)| self.in_flight.contains(*session, *seq));
         let staying = self.in_flight.take_from(&mut self.ops);
         let acks = std::mem::replace(&mut self.ops, staying);
         // starts the clock for the messages that stay
-        self.delay.poll(now_ms, self.positions(), &self.in_flight);
+        self.delay
+            .poll(now_ms, self.position_count(), &self.in_flight);
         (!acks.is_empty()).then(|| self.close(acks))
     }
 

@@ -253,7 +253,7 @@ impl Persistence {
 
     /// An offline session got a copy of a broadcast. Returns true if the backlog takes the session's journal later.
     pub(crate) fn defer(&mut self, session: SessionSlot) -> bool {
-        self.backlog.defer(session, self.batch.operations())
+        self.backlog.defer(session, self.batch.operation_count())
     }
 }
 
@@ -266,7 +266,7 @@ impl Persistence {
 
     /// Resolves `waiter` once all operations so far are durable.
     pub(crate) fn wait(&mut self, waiter: Waiter) {
-        self.waiting.push(self.batch.awaited(), waiter);
+        self.waiting.push(self.batch.await_commit(), waiter);
     }
 
     /// Resolves `waiter` once all copies that the receipt counts are acknowledged, or all operations so far are durable.
@@ -289,7 +289,7 @@ impl Persistence {
 
     /// Sends the message to its shards once all operations so far are durable.
     pub(crate) fn forward(&mut self, forward: Forward) {
-        self.forwards.push(self.batch.awaited(), forward);
+        self.forwards.push(self.batch.await_commit(), forward);
     }
 
     /// Forwards the messages whose intent records the restore has left. The cluster's tables must be current by now.
@@ -310,10 +310,10 @@ impl Persistence {
         if effects.len() > 0 {
             // a full store takes no batch soon, so a pause would gain nothing
             if !self.is_full() {
-                self.long.observe(self.batch.operations(), now_ms);
+                self.long.observe(self.batch.operation_count(), now_ms);
             }
             self.waiting
-                .push_effects(self.batch.awaited(), session, generation, effects);
+                .push_effects(self.batch.await_commit(), session, generation, effects);
         }
     }
 
@@ -380,13 +380,13 @@ impl Persistence {
 impl Persistence {
     /// Reads a page of messages of about `usual_bytes`. If it `waits`, all operations so far are durable first.
     pub(crate) fn read(&mut self, reader: Reader, read: Read, usual_bytes: usize, waits: bool) {
-        let after = waits.then(|| self.batch.awaited());
+        let after = waits.then(|| self.batch.await_commit());
         self.pager.read(reader, read, usual_bytes, after);
     }
 
     /// Confirms a step of a move once all operations so far are durable.
     pub(crate) fn reply_when_durable(&mut self, reply_to: ReplyTo) {
-        self.pager.reply_after(self.batch.awaited(), reply_to);
+        self.pager.reply_after(self.batch.await_commit(), reply_to);
     }
 
     pub(crate) fn release_reads(&mut self) {

@@ -18,7 +18,12 @@ impl AwaitedRounds {
     pub(crate) const NONE: Self = Self { first: 0, last: 0 };
 
     /// Asks for another round. Returns false on a single node.
-    pub(crate) fn ask(&mut self, tenant: &Arc<Tenant>, quota: Quota, amount: u64) -> bool {
+    pub(crate) fn request_round(
+        &mut self,
+        tenant: &Arc<Tenant>,
+        quota: Quota,
+        amount: u64,
+    ) -> bool {
         self.last = tenant.ask(quota, amount);
         if self.first == 0 {
             self.first = self.last;

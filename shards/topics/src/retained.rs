@@ -267,7 +267,7 @@ impl Retained {
         if is_deletion {
             self.removed.add_tombstone(&message.topic, stamp);
         } else {
-            self.count(&message, stamp);
+            self.add_to_totals(&message, stamp);
         }
         true
     }
@@ -279,7 +279,7 @@ impl Retained {
         let removals = messages.extract_if(.., |(message, _)| message.payload.is_empty());
         let removals: Vec<_> = removals.collect();
         let entries = messages.into_iter().map(|(message, stamp)| {
-            self.count(&message, stamp);
+            self.add_to_totals(&message, stamp);
             (message.topic.clone(), Entry { message, stamp })
         });
         // building the tree at once fills its nodes, and needs no search per message
@@ -303,7 +303,7 @@ impl Retained {
         }
     }
 
-    fn count(&mut self, message: &Message, stamp: Stamp) {
+    fn add_to_totals(&mut self, message: &Message, stamp: Stamp) {
         let size = message.size();
         self.bytes += size;
         self.large_bytes += large_bytes(message);

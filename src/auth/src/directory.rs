@@ -127,7 +127,7 @@ impl Directory {
     }
 
     /// How often [`Self::forget`] was called.
-    pub(super) fn changes(&self) -> u64 {
+    pub(super) fn change_count(&self) -> u64 {
         self.changes.get()
     }
 
@@ -169,7 +169,7 @@ impl Directory {
         }
         let flight = flights.borrow_mut().entry(key).or_default().clone();
         let fly = || async {
-            let (asked, changes) = (Instant::now(), self.changes());
+            let (asked, changes) = (Instant::now(), self.change_count());
             let fetched = self.watch(fetch()).await;
             flights.borrow_mut().remove(&key);
             if let Purpose::Renewal(tenant) = purpose {
@@ -179,7 +179,7 @@ impl Directory {
             }
             let value = fetched?;
             // the answer may be older than a change through the API
-            if changes == self.changes() {
+            if changes == self.change_count() {
                 self.put_in_cache(key, value.clone(), asked);
             }
             Ok((value, asked))

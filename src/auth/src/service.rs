@@ -301,7 +301,7 @@ impl Service {
         };
         let may_decide = weight == 0 || self.await_users().await;
         let (chain, connection) = (self.chain(), question.connection);
-        let changes = chain.primary().directory.changes();
+        let changes = chain.primary().directory.change_count();
         let Decision {
             mut verdict,
             tenant,
@@ -312,7 +312,8 @@ impl Service {
             let why = "the cluster's users are not in force on this node yet";
             Verdict::from(Refusal::unavailable(why)).into()
         };
-        if !Rc::ptr_eq(&chain, &self.chain()) || changes != chain.primary().directory.changes() {
+        if !Rc::ptr_eq(&chain, &self.chain()) || changes != chain.primary().directory.change_count()
+        {
             renew_at_once(&mut verdict);
         }
         if weight > 0 {

@@ -173,7 +173,7 @@ impl<'a> Driver<'a> {
             self.fail(pass.errors.join(". "));
             return Ok(());
         };
-        self.relay.status.dialed();
+        self.relay.status.clear_notices();
         if dialed.endpoint == 0 {
             (self.dialing, self.return_interval) = (pending().boxed(), RETURN_MIN);
         } else {

@@ -322,7 +322,7 @@ impl<'a> Relay<'a> {
     }
 
     fn report(&mut self) {
-        self.status.count(
+        self.status.add_traffic_and_warn(
             &self.outbound.flow.take_counts(),
             &self.inbound.flow.take_counts(),
         );

@@ -244,7 +244,8 @@ impl<'a> SinkDriver<'a> {
 
     fn end(&mut self, mut worker: Worker, outcome: Result<(), Failure>) {
         // before the acknowledgements, so that no message leaves the queue uncounted
-        self.status.add(&worker.take_counts(), &Counts::default());
+        self.status
+            .add_traffic(&worker.take_counts(), &Counts::default());
         let done = worker.batch.take_done();
         let since = self.obstacle.take().filter(|_| worker.batch.is_stuck());
         let since = since.map_or_else(Instant::now, |(_, since)| since);
@@ -280,7 +281,8 @@ impl<'a> SinkDriver<'a> {
 
     fn report(&mut self) {
         // lets the rate of an idle sink fall
-        self.status.add(&Counts::default(), &Counts::default());
+        self.status
+            .add_traffic(&Counts::default(), &Counts::default());
         let lasting = self
             .obstacle
             .iter()

@@ -339,7 +339,7 @@ impl Status {
     }
 
     /// Forgets the notices of the last connection.
-    pub(super) fn dialed(&mut self) {
+    pub(super) fn clear_notices(&mut self) {
         self.notices.clear();
     }
 
@@ -369,8 +369,8 @@ impl Status {
         self.report.send_modify(|report| report.problems = problems);
     }
 
-    /// As [`Self::count`], without warnings.
-    pub(super) fn add(&mut self, outbound: &Counts, inbound: &Counts) {
+    /// As [`Self::add_traffic_and_warn`], without warnings.
+    pub(super) fn add_traffic(&mut self, outbound: &Counts, inbound: &Counts) {
         let secs = self.sampled_at.elapsed().as_secs_f64();
         let is_sample_due = secs >= 1.0;
         if is_sample_due {
@@ -398,8 +398,8 @@ impl Status {
         });
     }
 
-    pub(super) fn count(&mut self, outbound: &Counts, inbound: &Counts) {
-        self.add(outbound, inbound);
+    pub(super) fn add_traffic_and_warn(&mut self, outbound: &Counts, inbound: &Counts) {
+        self.add_traffic(outbound, inbound);
         for (direction, receiver, counts) in [
             ("out", "the remote", outbound),
             ("in", "this broker", inbound),

@@ -151,7 +151,7 @@ fn import<'a>(
     let mut import = Import::begin(destination, manifest)?;
     let mut progress = Progress::new("reading", manifest.bytes());
     while let Some((store, page)) = reader.page()? {
-        import.add(store, &page)?;
+        import.load_page(store, &page)?;
         progress.add(page.len());
     }
     let mut progress = Progress::new("writing", progress.finish());

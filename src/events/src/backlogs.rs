@@ -177,7 +177,7 @@ impl Backlogs {
     ///
     /// # Errors
     /// This node cannot take the page, and the peer has to keep it.
-    pub async fn store(&self, page: &Page) -> Result<(), Refusal> {
+    pub async fn store_peer_page(&self, page: &Page) -> Result<(), Refusal> {
         let mut received = self.received.lock().await;
         if received.page_ids.contains(&page.id()) {
             return Ok(());
@@ -187,7 +187,7 @@ impl Backlogs {
         let is_its = |backlog: &Backlog| backlog.source() == page.source();
         let backlog = self.all().into_iter().find(is_its);
         let backlog = backlog.ok_or(Refusal::NotConfigured)?;
-        backlog.store(page.content()).await?;
+        backlog.store_peer_page(page.content()).await?;
         if received.page_ids.len() == PAGES_REMEMBERED {
             received.page_ids.pop_front();
         }
@@ -251,13 +251,13 @@ mod tests {
         let source = "webhook/backend";
         given.put(source.to_owned(), vec![(letter, None); 3]).await;
         for (answer, count) in [(Ok(()), 1), (Ok(()), 2), (Err(Refusal::Full), 2)] {
-            let oldest = giver.dead_letters.oldest("n3").await;
+            let oldest = giver.dead_letters.read_oldest_page("n3").await;
             let (page, place) = oldest.expect("a file").expect("a letter");
             for _ in 0..2 {
-                assert_eq!(taker.store(&page).await, answer);
+                assert_eq!(taker.store_peer_page(&page).await, answer);
                 assert_eq!(taken.sizes()[source].count, count);
             }
-            giver.dead_letters.remove(place).await.expect("a file");
+            giver.dead_letters.remove_page(place).await.expect("a file");
         }
         assert_eq!(giver.dead_letters.size().await.count, 0);
         assert_eq!(taken.dropped(), 0);

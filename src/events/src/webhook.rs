@@ -111,7 +111,7 @@ impl Webhook {
 
     /// The clients whose events fail while those of others arrive.
     pub fn waiting_clients(&self) -> usize {
-        self.waiting.clients()
+        self.waiting.client_count()
     }
 
     /// The size of those clients' events.

@@ -115,7 +115,7 @@ impl Notifier {
 
     /// Reports what a reload has refused, one line for each. No message to systemd can fail a reload, so they go into a file.
     #[doc(hidden)]
-    pub fn reloaded(&self, errors: &str) {
+    pub fn write_reload_errors(&self, errors: &str) {
         let folders = env::var_os("RUNTIME_DIRECTORY").filter(|_| self.to.is_some());
         for folder in folders.iter().flat_map(env::split_paths) {
             let file = folder.join(RELOAD_ERRORS);

@@ -405,7 +405,7 @@ impl Values {
         name_older_level(&mut scope.entries);
         for entry in scope.entries {
             let origin = origin(entry.line, ROWS[entry.index].key.unwrap_or_default());
-            self.take(entry.index, &entry.raw, origin, problems);
+            self.set_value(entry.index, &entry.raw, origin, problems);
         }
         for yaml::Item { list, line, scope } in scope.items {
             let mut values = Self::default();
@@ -422,12 +422,12 @@ impl Values {
         origin: Origin,
         problems: &mut Vec<Problem>,
     ) {
-        self.take(index, &Raw::Scalar(text.to_owned()), origin, problems);
+        self.set_value(index, &Raw::Scalar(text.to_owned()), origin, problems);
     }
 
     /// Sets a value, overriding earlier sources; an absent value restores the default. An invalid value is a problem even if
     /// a later source overrides it.
-    fn take(&mut self, index: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
+    fn set_value(&mut self, index: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
         let kind = ROWS[index].kind;
         let shown = match (kind, raw) {
             (Kind::Url, Raw::Scalar(text)) => without_secrets(text),

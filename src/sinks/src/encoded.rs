@@ -78,7 +78,7 @@ impl Encoded {
     }
 
     /// An upsert has taken so many messages, and stored nothing of them.
-    pub(crate) const fn ignored(&mut self, messages: u64) {
+    pub(crate) const fn count_ignored(&mut self, messages: u64) {
         self.staged.written -= messages;
         self.staged.ignored += messages;
     }

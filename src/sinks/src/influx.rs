@@ -181,7 +181,7 @@ impl Influx {
             let replies = try_join_all(posts).await?;
             let verdicts = rounds.answered(&Vec::from_iter(replies.iter().map(Reply::is_accepted)));
             for ((messages, reply), verdict) in requests.into_iter().zip(replies).zip(verdicts) {
-                self.learn(&shapes, &messages, &reply, verdict);
+                self.update_suspects(&shapes, &messages, &reply, verdict);
                 answers.add(messages, &reply, verdict);
             }
         }
@@ -202,7 +202,13 @@ impl Influx {
     }
 
     /// Updates the suspected shapes with the answer to a request.
-    fn learn(&mut self, shapes: &[u64], messages: &[usize], reply: &Reply, verdict: Option<usize>) {
+    fn update_suspects(
+        &mut self,
+        shapes: &[u64],
+        messages: &[usize],
+        reply: &Reply,
+        verdict: Option<usize>,
+    ) {
         if reply.is_accepted() {
             self.suspects
                 .retain(|shape| messages.iter().all(|at| shapes[*at] != *shape));

@@ -270,7 +270,7 @@ impl StoreIndex {
 
     /// Called once a second, while the store takes batches.
     pub(crate) fn age_removals(&mut self) {
-        self.removals.count_second();
+        self.removals.advance_one_second();
     }
 
     fn read(engine: &dyn Engine, hasher: RandomState) -> Result<Self> {

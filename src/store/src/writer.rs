@@ -98,7 +98,7 @@ pub(super) fn defers_commits(sync: StorageSync, engine: &dyn Engine) -> bool {
 }
 
 /// The number of operations in `batches`.
-fn operations(batches: &[Waiting]) -> usize {
+fn operation_count(batches: &[Waiting]) -> usize {
     batches.iter().map(|waiting| waiting.batch.ops.len()).sum()
 }
 
@@ -334,7 +334,7 @@ impl Writer {
         if self.failure.is_none() {
             self.check_engine_path()?;
         }
-        self.tidy()?;
+        self.reclaim_log_and_tombstones()?;
         match self.is_stuck() || self.outage.is_some() {
             true => Ok(()),
             false => self.count_downtime(),
@@ -465,7 +465,7 @@ impl Writer {
                     self.unsynced_since.get_or_insert(now);
                     self.answer_deferred();
                     commits = is_needed
-                        || operations(&self.waiting) > DEFERRED_OPS_MAX
+                        || operation_count(&self.waiting) > DEFERRED_OPS_MAX
                         || self.sync_at().is_none_or(is_due);
                 }
                 if commits || self.has_discarded() && !stops {
@@ -517,8 +517,8 @@ impl Writer {
         let sent = self
             .outage
             .as_ref()
-            .map_or(0, |outage| operations(&outage.batches));
-        let backlog = operations(&self.waiting) + sent;
+            .map_or(0, |outage| operation_count(&outage.batches));
+        let backlog = operation_count(&self.waiting) + sent;
         self.metrics.backlog.store(backlog as u64, Relaxed);
         if stops && backlog > 0 {
             log::error!(store = self.place, operations = backlog; "the store accepts no commit at shutdown: the waiting operations are lost");

@@ -111,7 +111,11 @@ fn terms_with(
         TlsVersion::Tls13 => &[&TLS13],
     };
     let clients = match &settings.ca_cert {
-        Some(authorities) => Some(clients(authorities, settings.crl.as_deref(), &provider)?),
+        Some(authorities) => Some(client_verifier(
+            authorities,
+            settings.crl.as_deref(),
+            &provider,
+        )?),
         None => None,
     };
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
@@ -153,7 +157,7 @@ fn signature(key: &PrivateKeyDer<'static>, provider: &CryptoProvider) -> Option<
     (0..3).filter_map(|_| once()).min()
 }
 
-fn clients(
+fn client_verifier(
     authorities: &Path,
     revoked: Option<&Path>,
     provider: &Arc<CryptoProvider>,

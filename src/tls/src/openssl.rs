@@ -119,7 +119,7 @@ pub fn check_lists(
     others: &[PathBuf],
     authorities: &[CertificateDer<'_>],
 ) -> anyhow::Result<()> {
-    let Ok(lists) = revocation::lists(path) else {
+    let Ok(lists) = revocation::read_lists(path) else {
         return Ok(());
     };
     let shown = path.display();

@@ -43,7 +43,9 @@ impl Revocations {
     /// # Errors
     /// The file is unreadable, or holds a list that is not supported.
     pub(super) fn read(path: &Path, algorithms: WebPkiSupportedAlgorithms) -> anyhow::Result<Self> {
-        let parsed = lists(path)?.into_iter().map(|der| List::parse(path, &der));
+        let parsed = read_lists(path)?
+            .into_iter()
+            .map(|der| List::parse(path, &der));
         let lists = parsed.collect::<anyhow::Result<_>>()?;
         Ok(Self { lists, algorithms })
     }
@@ -256,7 +258,9 @@ fn unsupported(path: &Path, error: &webpki::Error) -> anyhow::Error {
 }
 
 /// The lists of a file, the newest first.
-pub(super) fn lists(path: &Path) -> anyhow::Result<Vec<CertificateRevocationListDer<'static>>> {
+pub(super) fn read_lists(
+    path: &Path,
+) -> anyhow::Result<Vec<CertificateRevocationListDer<'static>>> {
     let shown = path.display();
     let mut dated = Vec::new();
     for (place, der) in pem::revocation_lists(path)?.into_iter().enumerate() {

@@ -32,7 +32,7 @@ impl Session {
             .get_or_insert_with(|| Memberships::new(group));
         let has_reserved = memberships.reserved_len() > 0;
         let window = memberships.window_mut(group);
-        window.offer(now);
+        window.note_eligible(now);
         let size = fixed.map_or_else(|| window.size(now.mono_ms), u32::from);
         let in_window = size.saturating_sub(window.held()) as usize;
         if !self.queue.is_empty() || self.resend != u32::from(self.fresh) {
@@ -196,7 +196,7 @@ impl Session {
             }
         }
         if let Some(memberships) = &mut self.memberships {
-            memberships.reserve(&ids);
+            memberships.reserve_packet_ids(&ids);
         }
         returned
     }

@@ -78,7 +78,7 @@ impl Shard {
                 let why = Why::Broker("a packet before CONNACK");
                 return self.refuse_why(slot, None, ReasonCode::PROTOCOL_ERROR, why);
             }
-            Err(error) => return self.malformed(slot, error),
+            Err(error) => return self.close_as_malformed(slot, error),
         };
         let pending = self.connections[slot].pending.take();
         let Some(Pending::Connect { packet, assigned }) = pending.map(|pending| *pending) else {

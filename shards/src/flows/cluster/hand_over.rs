@@ -324,7 +324,7 @@ impl Shard {
         self.spread_interest();
         self.begin_forwarding(client_id, cut, None);
         self.declare_held(session);
-        self.join_groups(session);
+        self.attach_restored_to_groups(session);
         if !is_segment_id(self.sessions[session].session.client_id()) {
             self.metrics.count_adopted();
         }

@@ -184,7 +184,7 @@ impl Shard {
         if can_follow && points_elsewhere(refused.reason) {
             return self.refuse(slot, connect, refused.reason, refused.why);
         }
-        self.note_refused(slot, connect.client_id, connect);
+        self.keep_refused_names(slot, connect.client_id, connect);
         self.close_unanswered(slot, refused.reason, refused.why);
     }
 

@@ -75,7 +75,7 @@ impl Shard {
             self.sessions[session].session.end_postponement();
             self.ask_for_page(session);
             self.meter(session);
-            self.watch_back_end(session);
+            self.schedule_queue_clean_up(session);
             self.survey_session(session);
             self.inherit_queue(session);
             left -= dropped;

@@ -58,7 +58,7 @@ impl Shard {
         for (segment, _) in segments {
             let mut position = 0;
             while position < PASSED_OVER_MAX
-                && let Some(waiting) = self.waiting_at(segment, position)
+                && let Some(waiting) = self.peek_dropping_stale(segment, position)
             {
                 if self.budget.is_spent() {
                     return Pass::Interrupted;

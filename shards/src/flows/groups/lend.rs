@@ -44,7 +44,11 @@ pub(super) enum Reason {
 
 impl Shard {
     /// The message at a position of a segment's head. Those that nobody may get any more are dropped on the way.
-    pub(super) fn waiting_at(&mut self, segment: SessionSlot, position: usize) -> Option<Waiting> {
+    pub(super) fn peek_dropping_stale(
+        &mut self,
+        segment: SessionSlot,
+        position: usize,
+    ) -> Option<Waiting> {
         loop {
             let state = &mut self.sessions[segment].session;
             let peeked = state.peek(position)?;
@@ -201,7 +205,7 @@ impl Shard {
 
     /// Counts an answer for a lent message. The last one removes the message from its segment, or after a refusal returns it.
     pub(crate) fn confirm_lent(&mut self, ticket: u32, is_refused: bool) {
-        let Some((lent, is_refused)) = self.groups.confirm(ticket, is_refused) else {
+        let Some((lent, is_refused)) = self.groups.count_answer(ticket, is_refused) else {
             return;
         };
         let Some(entry) = self.sessions.find_mut(lent.segment, lent.generation) else {

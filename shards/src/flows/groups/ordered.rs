@@ -63,7 +63,7 @@ impl Shard {
         }
     }
 
-    fn plan(&mut self, group: &mut Group) -> Plan {
+    fn plan_dispatch(&mut self, group: &mut Group) -> Plan {
         let members = self.takers_of(group);
         let has_room = |member: &Member| self.backlog_room_of(*member, &group.filter) > 0;
         let has_room = Vec::from_iter(members.iter().map(has_room));
@@ -88,14 +88,14 @@ impl Shard {
     }
 
     pub(super) fn dispatch_in_order(&mut self, group: &mut Group) -> Pass {
-        let pass = self.pass_in_order(group);
+        let pass = self.dispatch_segments_in_order(group);
         if pass == Pass::Complete && !group.remotes.all().iter().any(Remote::awaits_returns) {
             group.order.returning = BucketSet::default();
         }
         pass
     }
 
-    fn pass_in_order(&mut self, group: &mut Group) -> Pass {
+    fn dispatch_segments_in_order(&mut self, group: &mut Group) -> Pass {
         if group.order.moved_until_ms <= self.now.mono_ms {
             group.order.moved = BucketSet::default();
         }
@@ -106,7 +106,7 @@ impl Shard {
         if segments.is_empty() {
             return Pass::Complete;
         }
-        let mut plan = self.plan(group);
+        let mut plan = self.plan_dispatch(group);
         let mut passed_over = BucketSet::default();
         let mut has_any_room = plan.has_any_room(group);
         for (segment, kind) in segments {
@@ -114,7 +114,7 @@ impl Shard {
             let is_head = kind == Kind::Head;
             let mut position = 0;
             while is_head || has_any_room && position < LOOK_AHEAD_MESSAGES {
-                let Some(waiting) = self.waiting_at(segment, position) else {
+                let Some(waiting) = self.peek_dropping_stale(segment, position) else {
                     break;
                 };
                 let bucket = waiting.tag.bucket;
@@ -253,7 +253,7 @@ impl Shard {
         let holders = plan.holders.get_or_insert_with(|| {
             let of_session = |session| {
                 let mut buckets = BucketSet::default();
-                self.add_flights(group, session, &mut buckets);
+                self.add_inflight_buckets(group, session, &mut buckets);
                 (session, buckets)
             };
             let of_remote = |remote: &Remote| {
@@ -274,7 +274,12 @@ impl Shard {
     }
 
     /// Adds the buckets of the group's messages that a session has in flight.
-    pub(super) fn add_flights(&self, group: &Group, session: SessionSlot, buckets: &mut BucketSet) {
+    pub(super) fn add_inflight_buckets(
+        &self,
+        group: &Group,
+        session: SessionSlot,
+        buckets: &mut BucketSet,
+    ) {
         for (bucket, topic) in self.sessions[session].session.flights_of(&group.filter) {
             buckets.insert(known_bucket(group.members.strategy, bucket, topic));
         }
@@ -287,7 +292,7 @@ impl Shard {
             if strategy.is_some_and(is_ordered) && self.holds_messages(session, &filter) {
                 let mut group = self.groups.take(&filter);
                 let mut moved = std::mem::take(&mut group.order.moved);
-                self.add_flights(&group, session, &mut moved);
+                self.add_inflight_buckets(&group, session, &mut moved);
                 group.order.moved = moved;
                 group.order.moved_until_ms = self.now.mono_ms + MOVED_MS;
                 self.groups.put(group);
@@ -296,7 +301,7 @@ impl Shard {
     }
 
     /// Adds the buckets of the messages in a segment; all, if only the store has some of those.
-    pub(super) fn add_queued(&self, segment: SessionSlot, buckets: &mut BucketSet) {
+    pub(super) fn add_queued_buckets(&self, segment: SessionSlot, buckets: &mut BucketSet) {
         let state = &self.sessions[segment].session;
         if state.stored_range().is_some() {
             *buckets = BucketSet::all();

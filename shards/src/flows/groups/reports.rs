@@ -152,7 +152,7 @@ impl Shard {
             ..Report::default()
         };
         let demand = match is_ordered(members.strategy) {
-            true => self.report_order(group, takers, &mut report),
+            true => self.add_order_to_report(group, takers, &mut report),
             false => self.make_demand(group, takers, pass),
         };
         // a shard that is about to go asks for nothing
@@ -214,7 +214,7 @@ impl Shard {
     }
 
     /// Adds an ordered group's candidates and buckets to the report, and returns the candidates' credits.
-    fn report_order(
+    fn add_order_to_report(
         &mut self,
         group: &mut Group,
         takers: &[Member],
@@ -239,13 +239,13 @@ impl Shard {
         group.order.here.set_candidates(report.candidates.clone());
         report.held = group.order.moved.clone();
         for session in group.members.holders() {
-            self.add_flights(group, session, &mut report.held);
+            self.add_inflight_buckets(group, session, &mut report.held);
         }
         report.busy = report.held.clone();
         for segment in group.segments.all() {
             match segment.kind {
                 Kind::Head => {
-                    self.add_queued(segment.session, &mut report.busy);
+                    self.add_queued_buckets(segment.session, &mut report.busy);
                     let state = &self.sessions[segment.session].session;
                     for peeked in (0..).map_while(|position| state.peek(position)) {
                         let bucket = Tag::of_ids(peeked.ids).bucket;
@@ -255,7 +255,7 @@ impl Shard {
                     }
                 }
                 Kind::Inherited | Kind::Main if !report.is_home => {
-                    self.add_queued(segment.session, &mut report.queued);
+                    self.add_queued_buckets(segment.session, &mut report.queued);
                 }
                 _ => {}
             }

@@ -37,7 +37,7 @@ impl Shard {
             {
                 return true;
             }
-            self.return_from(*session, group, group.members.strategy);
+            self.return_inflight_to_group(*session, group, group.members.strategy);
             false
         });
         group.members.absent = absent;
@@ -54,7 +54,7 @@ impl Shard {
                 && self.keeps_backlog(true)
             {
                 let mut group = self.groups.take(&filter);
-                self.return_from(session, &mut group, Strategy::HashClient);
+                self.return_inflight_to_group(session, &mut group, Strategy::HashClient);
                 self.groups.put(group);
             }
         }
@@ -81,7 +81,12 @@ impl Shard {
         }
     }
 
-    fn return_from(&mut self, session: SessionSlot, group: &mut Group, strategy: Strategy) {
+    fn return_inflight_to_group(
+        &mut self,
+        session: SessionSlot,
+        group: &mut Group,
+        strategy: Strategy,
+    ) {
         let state = &mut self.sessions[session].session;
         let before = state.inflight_len();
         let messages = state.return_flights(|filter| *filter == *group.filter);

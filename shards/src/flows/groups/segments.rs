@@ -167,7 +167,7 @@ impl Shard {
     }
 
     /// Looks at a session that was restored or has moved here with its subscriptions, which may be a segment or a member.
-    pub(crate) fn join_groups(&mut self, session: SessionSlot) {
+    pub(crate) fn attach_restored_to_groups(&mut self, session: SessionSlot) {
         if !self.router.topics().is_member(session.key()) {
             return;
         }
@@ -242,13 +242,13 @@ impl Shard {
         if let Some(filter) = self.groups.filter_of(session).cloned() {
             let mut group = self.groups.take(&filter);
             for segment in group.segments.all_mut() {
-                self.note_oldest(segment);
+                self.update_oldest_arrival(segment);
             }
             self.groups.put(group);
         }
     }
 
-    fn note_oldest(&self, segment: &mut Segment) {
+    fn update_oldest_arrival(&self, segment: &mut Segment) {
         let state = &self.sessions[segment.session].session;
         segment.oldest_secs = match state.peek(0).map(|first| Tag::of_ids(first.ids)) {
             Some(Tag {
@@ -290,7 +290,7 @@ impl Shard {
                 }
                 due_by(*claimed_ms + CLAIM_MS);
             }
-            self.note_oldest(segment);
+            self.update_oldest_arrival(segment);
             let state = &mut self.sessions[session].session;
             let is_empty = state.queue_len() == 0;
             // the first page is also read for the age of its messages

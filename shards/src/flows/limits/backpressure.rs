@@ -216,7 +216,7 @@ impl Shard {
         };
         // a batch leaves all at once, so it is never above its limit for longer than one commit
         let mut batch = load(
-            self.persistence.batch().operations(),
+            self.persistence.batch().operation_count(),
             STORE_OPERATIONS_MAX,
             0,
         );
@@ -254,7 +254,7 @@ impl Shard {
             && self
                 .limits
                 .trim_lag_mut()
-                .holds(excess, bytes_max, self.now.mono_ms)
+                .poll_backpressure(excess, bytes_max, self.now.mono_ms)
     }
 
     /// When held publishers may go on because another shard's batch has left, which wakes nobody (monotonic ms).

@@ -90,7 +90,7 @@ impl Shard {
         let full = total >= maximum;
         if full && !self.limits.is_memory_full() {
             let text = format_args!("{total} of {maximum} bytes");
-            self.limited(Limited::MemoryMax, text);
+            self.report_limit_reached(Limited::MemoryMax, text);
         }
         if full != self.limits.is_memory_full() {
             self.limits.set_memory_full(full);

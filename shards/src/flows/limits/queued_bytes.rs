@@ -43,7 +43,7 @@ impl Shard {
                 usage.set_longest_bytes(self.me.0.into(), None);
                 self.limits.queue_scan_mut().stop();
                 self.limits.set_queue_level(None);
-                self.store_trimmed();
+                self.report_trimmed_bytes();
             }
         }
     }
@@ -95,7 +95,7 @@ impl Shard {
                 if let Some(usage) = self.persistence.pager().usage() {
                     usage.set_longest_bytes(self.me.0.into(), Some(longest));
                 }
-                return self.store_trimmed();
+                return self.report_trimmed_bytes();
             };
             let trims = self.limits.session().queue_full == QueueFull::DropOldest;
             let is_first = trims && self.is_over_quota(session);
@@ -153,7 +153,7 @@ impl Shard {
         self.ask_for_page(session);
     }
 
-    fn store_trimmed(&mut self) {
+    fn report_trimmed_bytes(&mut self) {
         let bytes = self.limits.queue_scan_mut().take_trimmed();
         if bytes > 0 {
             self.persistence.push_queue_op(QueueOp::Trimmed(bytes));

@@ -20,7 +20,7 @@ use crate::socket::listener::Peer;
 impl Shard {
     /// Counts a limit that was reached, and logs it at a bounded rate. `whom` names the client or topic in the log.
     #[cold]
-    pub(crate) fn limited(&mut self, reason: Limited, whom: impl Display) {
+    pub(crate) fn report_limit_reached(&mut self, reason: Limited, whom: impl Display) {
         self.metrics.count_limited(reason);
         self.node.lines.count(reason);
         if let Some(times) = self.node.lines.due(reason, self.now.mono_ms) {
@@ -28,11 +28,11 @@ impl Shard {
         }
     }
 
-    /// As [`Shard::limited`], for a connection.
+    /// As [`Shard::report_limit_reached`], for a connection.
     #[cold]
     pub(crate) fn limited_client(&mut self, reason: Limited, slot: ConnectionSlot) {
         let peer = self.connections[slot].peer;
-        self.limited(reason, peer);
+        self.report_limit_reached(reason, peer);
     }
 
     /// Counts a refused PUBLISH, and logs it at a bounded rate.

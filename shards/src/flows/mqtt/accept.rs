@@ -232,7 +232,7 @@ impl Shard {
             return self.close_admitted(slot, connect, admitted, refused.why);
         }
         self.refuse(slot, connect, refused.reason, refused.why);
-        self.note_refused(slot, operators_id(connect, admitted), connect);
+        self.keep_refused_names(slot, operators_id(connect, admitted), connect);
     }
 
     /// As [`Shard::refuse_admitted`], for a cause that will pass; see [`Shard::close_unanswered`].
@@ -243,7 +243,7 @@ impl Shard {
         admitted: &Admitted,
         why: &'static str,
     ) {
-        self.note_refused(slot, operators_id(connect, admitted), connect);
+        self.keep_refused_names(slot, operators_id(connect, admitted), connect);
         self.close_unanswered(slot, ReasonCode::SERVER_UNAVAILABLE, why);
     }
 

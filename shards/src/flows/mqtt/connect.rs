@@ -88,7 +88,7 @@ impl Shard {
         connection.has_bytes_after_connect = rest.len() > size;
         if connection.connect_number == 0 {
             connection.connect_number = self.node.limits.next_connect_number();
-            self.note_connect(slot);
+            self.set_connack_deadline(slot);
             // counted once, on the accepting shard, and before any other check can refuse a well-formed CONNECT
             if !self.is_within_connect_rate(slot, &connect) {
                 let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;
@@ -206,7 +206,7 @@ impl Shard {
                 );
             }
         }
-        self.malformed(slot, error);
+        self.close_as_malformed(slot, error);
     }
 
     /// Checks a well-formed CONNECT `[MQTT5-3.1.4-2]`. Returns the assigned client id, if the client has sent none.
@@ -321,7 +321,7 @@ impl Shard {
         reason: ReasonCode,
         why: &'static str,
     ) {
-        self.note_refused(slot, connect.client_id, connect);
+        self.keep_refused_names(slot, connect.client_id, connect);
         self.refuse_why(slot, Some(connect), reason, Why::Broker(why));
     }
 
@@ -334,12 +334,12 @@ impl Shard {
         reason: ReasonCode,
     ) {
         self.limited_client(limit, slot);
-        self.note_refused(slot, connect.client_id, connect);
+        self.keep_refused_names(slot, connect.client_id, connect);
         self.refuse_why(slot, Some(connect), reason, Why::Limit(limit));
     }
 
     /// Keeps the client's names for the log and for operators.
-    pub(crate) fn note_refused(
+    pub(crate) fn keep_refused_names(
         &mut self,
         slot: ConnectionSlot,
         client_id: &str,

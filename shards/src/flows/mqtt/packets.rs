@@ -86,7 +86,7 @@ impl Shard {
         match frame.packet_type() {
             kind @ (PUBACK | PUBREC | PUBREL | PUBCOMP) => match decode_ack(frame, version) {
                 Ok(ack) => self.handle_ack(slot, kind, ack.packet_id, ack.reason),
-                Err(error) => self.malformed(slot, error),
+                Err(error) => self.close_as_malformed(slot, error),
             },
             // [MQTT-3.1.0-2] [MQTT5-3.1.0-2] [MQTT5-3.2.0-2] a second CONNECT, whatever is in it
             CONNECT => self.violation(slot, ReasonCode::PROTOCOL_ERROR, "a second CONNECT"),
@@ -97,7 +97,7 @@ impl Shard {
             // filters are not validated here, but in parts, before the first is applied
             _ => match decode_unchecked(frame, version) {
                 Ok(packet) => self.handle_other(slot, packet, whole),
-                Err(error) => self.malformed(slot, error),
+                Err(error) => self.close_as_malformed(slot, error),
             },
         }
     }

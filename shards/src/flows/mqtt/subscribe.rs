@@ -147,7 +147,7 @@ impl Shard {
             match under_way.check(filters, version) {
                 Ok(checked) => self.budget.spend((checked / CHECKED_PER_WORK) as i64),
                 Err(error) => {
-                    self.malformed(slot, error);
+                    self.close_as_malformed(slot, error);
                     return Progress::Ended;
                 }
             }

@@ -115,7 +115,7 @@ impl Shard {
             self.record_early_refusal(cause, Some(listener), peer, &why);
             let attempts = self.operators.attempts_mut();
             attempts.failed(listener, (cause, why), 0, self.now.mono_ms);
-            self.limited(limit, peer);
+            self.report_limit_reached(limit, peer);
         }
         admitted.is_ok()
     }

@@ -30,7 +30,7 @@ impl Shard {
             self.node.leave(connection.listener, address);
         }
         if connection.stage == Stage::Lingering {
-            self.metrics.lingered();
+            self.metrics.decrement_lingering();
         }
         self.connections.remove(slot);
         self.access.forget_method(slot);
@@ -173,7 +173,7 @@ impl Shard {
             return self.forget(slot);
         }
         connection.stage = Stage::Lingering;
-        self.metrics.lingers();
+        self.metrics.increment_lingering();
         connection.session = SessionSlot::NONE;
         connection.pending = None;
         connection.clock_ms = self.now.mono_ms + LINGER_MS;

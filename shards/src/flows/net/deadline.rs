@@ -159,7 +159,7 @@ impl Shard {
     }
 
     /// Sets the deadline for the answer to a CONNECT that has just come. After a slow handshake it is that of a new connection.
-    pub(crate) fn note_connect(&mut self, slot: ConnectionSlot) {
+    pub(crate) fn set_connack_deadline(&mut self, slot: ConnectionSlot) {
         let now_ms = self.now.mono_ms;
         if self.connections.openings_mut().remove(slot) {
             let at_ms = now_ms + self.config.limits.connect_timeout.as_millis() as u64;

@@ -211,7 +211,7 @@ impl Shard {
         let connection = &self.connections[slot];
         let first = bytes.get(used).filter(|_| connection.stage == Stage::Live);
         if let Some(Err(error)) = first.map(|&first| check_first(first, connection.version)) {
-            self.malformed(slot, error);
+            self.close_as_malformed(slot, error);
             return Decoded::Gone;
         }
         Decoded::All(used)
@@ -234,7 +234,7 @@ impl Shard {
                 return true;
             }
         }
-        if !self.route_waits.is_empty() && self.holds_for_routes(slot, unread) {
+        if !self.route_waits.is_empty() && self.hold_if_routes_unconfirmed(slot, unread) {
             return true;
         }
         if packet.flags() & RETAIN_BIT != 0 && self.holds_retain(slot, packet) {
@@ -263,11 +263,11 @@ impl Shard {
     }
 
     /// Closes a connection that has sent a malformed or too large packet. An admitted 5.0 client is told the reason code.
-    pub(crate) fn malformed(&mut self, slot: ConnectionSlot, error: DecodeError) {
+    pub(crate) fn close_as_malformed(&mut self, slot: ConnectionSlot, error: DecodeError) {
         self.close_malformed(slot, error, None);
     }
 
-    /// As [`Self::malformed`], with the size of a packet above `limit`.
+    /// As [`Self::close_as_malformed`], with the size of a packet above `limit`.
     #[cold]
     fn refuse_frame(&mut self, slot: ConnectionSlot, error: DecodeError, input: &[u8], limit: u32) {
         let size = any_frame_len(input).filter(|_| error.kind == ErrorKind::PacketTooLarge);
@@ -275,7 +275,7 @@ impl Shard {
         self.close_malformed(slot, error, detail);
     }
 
-    /// As [`Self::malformed`], with the topic of a PUBLISH if that is the fault. A trace cannot show such a packet.
+    /// As [`Self::close_as_malformed`], with the topic of a PUBLISH if that is the fault. A trace cannot show such a packet.
     #[cold]
     pub(crate) fn refuse_malformed_publish(
         &mut self,

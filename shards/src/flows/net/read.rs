@@ -57,7 +57,7 @@ impl Shard {
             self.connections[slot].paused = true;
             return;
         }
-        if waits && !self.ends_wait_for_routes(slot) {
+        if waits && !self.end_needless_wait_for_routes(slot) {
             return self.read_ahead(slot);
         }
         let is_opening = self.connections[slot].stage == Stage::Opening;

@@ -33,7 +33,7 @@ impl Shard {
             }
             Relayed::Limited(limit) => {
                 self.metrics.connection_refused(limit);
-                self.limited(limit, peer);
+                self.report_limit_reached(limit, peer);
                 self.record_relayed_refusal(peer, &Close::silent(Why::Limit(limit)));
             }
             Relayed::Failed(error) => {

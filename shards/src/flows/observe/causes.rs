@@ -278,7 +278,7 @@ impl Shard {
             let room = CLIENT_FILTERS_MAX.min(UNMATCHED_FILTERS_MAX - unmatched.len());
             for (filter, _) in self.router.topics().subscriptions(session.key()).take(room) {
                 let mut client = AffectedClient::default();
-                client.describe(&victim, &self.as_written(session, filter));
+                client.set_details(&victim, &self.as_written(session, filter));
                 client.ms_ago = (self.now.wall_ms).saturating_sub(entry.activity.connected_at_ms);
                 unmatched.push(client);
             }

@@ -43,7 +43,12 @@ impl Shard {
                 let (client, subscription) = view.member(at);
                 let session = SessionSlot::of(client);
                 if !self.groups.is_segment(session) {
-                    self.add_member(&mut part, (session, subscription), lists_members, cost);
+                    self.add_member_to_report(
+                        &mut part,
+                        (session, subscription),
+                        lists_members,
+                        cost,
+                    );
                 }
             }
             rows.push(part);
@@ -114,7 +119,7 @@ impl Shard {
         }
     }
 
-    fn add_member(
+    fn add_member_to_report(
         &self,
         part: &mut GroupPart,
         (session, subscription): (SessionSlot, Subscription),

@@ -33,7 +33,7 @@ impl Shard {
             retained_bytes: self.retained.bytes_of_clients() as u64,
             retained_digest: self.retained.digest(),
             held_bytes: self.held_bytes() as u64,
-            store_gathered: (self.persistence.batch().operations()
+            store_gathered: (self.persistence.batch().operation_count()
                 + self.persistence.backlog().copies()) as u64,
             ..self.metrics.snapshot(self.connections.count())
         }

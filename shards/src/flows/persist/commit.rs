@@ -60,12 +60,12 @@ impl Shard {
         while done < BACKLOG_STEP
             && let Some(entry) = self.persistence.backlog_mut().poll()
         {
-            let before = self.persistence.batch().positions();
+            let before = self.persistence.batch().position_count();
             match entry {
                 Entry::Session(session) => self.record_changes(session),
                 Entry::Waiter(waiter) => self.persistence.wait_for_slice(waiter),
             }
-            let added = self.persistence.batch().positions() - before;
+            let added = self.persistence.batch().position_count() - before;
             self.persistence.backlog_mut().add_to_slice(added);
             done += added.max(1);
         }

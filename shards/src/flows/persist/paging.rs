@@ -223,7 +223,7 @@ impl Shard {
             return self.sessions[session].session.cancel_page();
         }
         if wanted.is_for_scan {
-            return self.scan_page(session, wanted, page);
+            return self.drop_deleted_from_page(session, wanted, page);
         }
         let messages = self.held_messages(page.messages);
         let state = &mut self.sessions[session].session;
@@ -245,7 +245,7 @@ impl Shard {
             );
             if is_scanning {
                 // the scan goes on behind this page
-                self.scan_head(session, 0, usize::MAX);
+                self.drop_deleted_from_head(session, 0, usize::MAX);
             }
             self.count_session_drops(session, "");
             self.handle_segment_page(session);

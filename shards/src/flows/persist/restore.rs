@@ -229,7 +229,7 @@ impl Shard {
         self.metrics
             .inflight_changed(0, slot.session.inflight_len());
         self.schedule_session(session);
-        self.join_groups(session);
+        self.attach_restored_to_groups(session);
         self.meter(session);
     }
 }

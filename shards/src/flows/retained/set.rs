@@ -168,7 +168,7 @@ impl Shard {
         let is_node_local = corqtt_topics::is_node_local(&message.topic);
         let is_limited = self.is_retaining_limited(&message);
         if is_limited && let Err(limit) = self.room_for_retained(&message, stamp) {
-            self.limited(limit, &message.topic);
+            self.report_limit_reached(limit, &message.topic);
             self.record_subject_cause(Cause::RetainedLimit, 1, &message.topic, limit.name());
             return false;
         }

@@ -32,7 +32,7 @@ impl Shard {
                 }
             }
             Waiter::Operator(ticket) => self.operators.expect(ticket, count.into()),
-            Waiter::Lent(ticket) => self.groups.expect(ticket, count),
+            Waiter::Lent(ticket) => self.groups.expect_answers(ticket, count),
             _ => unreachable!("{waiter:?} takes one answer"),
         }
     }

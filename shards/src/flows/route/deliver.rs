@@ -143,7 +143,7 @@ impl Shard {
             .spend(1 + (outgoing.message().size() / BYTES_PER_WORK) as i64);
         let session = SessionSlot::of(client);
         let qos = grant.qos.min(outgoing.message().qos);
-        if self.diverts(session, qos, outgoing, &grant, routed) {
+        if self.try_divert(session, qos, outgoing, &grant, routed) {
             return;
         }
         let reading = match self.access.judges_deliveries(session) {
@@ -183,7 +183,7 @@ impl Shard {
     /// Handles the receivers that get no ordinary copy: a tap (an operator's subscription), a session that has moved, and a
     /// bridge that mirrors retained messages. Returns whether `session` was one of them.
     #[inline(always)]
-    fn diverts(
+    fn try_divert(
         &mut self,
         session: SessionSlot,
         qos: QoS,

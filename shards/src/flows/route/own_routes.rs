@@ -58,7 +58,7 @@ impl Shard {
     /// Stops decoding in front of a PUBLISH if the connection's routes are not confirmed. Returns whether it did. The second
     /// argument has the bytes from the packet on, and its size.
     #[inline(never)]
-    pub(crate) fn holds_for_routes(
+    pub(crate) fn hold_if_routes_unconfirmed(
         &mut self,
         slot: ConnectionSlot,
         (unread, packet_bytes): (&[u8], usize),
@@ -191,7 +191,7 @@ impl Shard {
 
     /// Lets a connection that is being served go on, if it waits for routes that it no longer needs. Returns whether it did.
     #[cold]
-    pub(crate) fn ends_wait_for_routes(&mut self, slot: ConnectionSlot) -> bool {
+    pub(crate) fn end_needless_wait_for_routes(&mut self, slot: ConnectionSlot) -> bool {
         let is_over = self.is_held_for_routes(slot) && !self.awaits_routes(slot);
         if is_over {
             self.end_wait_for_routes(slot);

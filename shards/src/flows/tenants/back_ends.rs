@@ -16,7 +16,7 @@ const STEP_MESSAGES: usize = 2048;
 
 impl Shard {
     /// Scans a back end's queue once after each deletion, and once after its session was restored or has moved here.
-    pub(crate) fn watch_back_end(&mut self, session: SessionSlot) {
+    pub(crate) fn schedule_queue_clean_up(&mut self, session: SessionSlot) {
         let (entry, tenants) = (&self.sessions[session], self.node.tenants());
         let (state, generation) = (&entry.session, entry.generation);
         if state.queue_len() == 0
@@ -46,7 +46,7 @@ impl Shard {
         if self.sessions.find_mut(session, generation).is_none() || !self.may_purge(session) {
             return self.access.tenancy().ask_for_scan(session);
         }
-        match self.scan_head(session, from, STEP_MESSAGES) {
+        match self.drop_deleted_from_head(session, from, STEP_MESSAGES) {
             Some(next) => self.jobs.push(Job::TenantQueue(session, generation, next)),
             None => self.sessions[session].session.start_scan(),
         }
@@ -55,7 +55,7 @@ impl Shard {
         self.ask_for_page(session);
     }
 
-    pub(crate) fn scan_head(
+    pub(crate) fn drop_deleted_from_head(
         &mut self,
         session: SessionSlot,
         from: usize,
@@ -67,7 +67,12 @@ impl Shard {
         state.scan_head((from, max), |topic| deleted.contains_topic(topic), drops)
     }
 
-    pub(crate) fn scan_page(&mut self, session: SessionSlot, wanted: WantedPage, page: Page) {
+    pub(crate) fn drop_deleted_from_page(
+        &mut self,
+        session: SessionSlot,
+        wanted: WantedPage,
+        page: Page,
+    ) {
         if !self.may_purge(session) {
             // the sweep asks again
             return self.sessions[session].session.cancel_page();

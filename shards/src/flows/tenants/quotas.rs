@@ -34,7 +34,7 @@ fn ask_peers(tenant: &Arc<Tenant>, quota: Quota, amount: u64, rounds: &mut Await
         return Room::Asked;
     }
     // another packet may have taken the room that the round brought, or a reservation may still give its room back
-    if rounds.prove_used_up(tenant, quota) || !rounds.ask(tenant, quota, amount) {
+    if rounds.prove_used_up(tenant, quota) || !rounds.request_round(tenant, quota, amount) {
         Room::Full
     } else {
         Room::Asked

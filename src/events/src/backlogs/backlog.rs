@@ -89,7 +89,10 @@ impl Backlog {
     }
 
     /// `None` if the backlog is empty. A client's waiting events are older than those in the buffer, so they come first.
-    pub(super) async fn oldest(&self, node: &str) -> anyhow::Result<Option<(Page, Place)>> {
+    pub(super) async fn read_oldest_page(
+        &self,
+        node: &str,
+    ) -> anyhow::Result<Option<(Page, Place)>> {
         let page = |content, place| (Page::new(self.source(), (node, &place), content), place);
         if let Some((lists, capacity_bytes)) = self.lists() {
             let rows = blocking(move || lists.first(room::page_bytes(capacity_bytes))).await?;
@@ -112,7 +115,7 @@ impl Backlog {
         }))
     }
 
-    pub(super) async fn remove(&self, place: Place) -> anyhow::Result<()> {
+    pub(super) async fn remove_page(&self, place: Place) -> anyhow::Result<()> {
         match (place, self.buffer(), self.lists()) {
             (Place::Buffer(end), Some(buffer), _) => buffer.remove_below(end),
             (Place::Lists(keys), _, Some((lists, _))) => {
@@ -124,14 +127,16 @@ impl Backlog {
     }
 
     /// Returns when a peer's page is durable.
-    pub(super) async fn store(&self, content: &Content) -> Result<(), Refusal> {
+    pub(super) async fn store_peer_page(&self, content: &Content) -> Result<(), Refusal> {
         match content {
             Content::Entries {
                 entries,
                 needs_disk,
             } => {
                 let buffer = self.buffer().ok_or_else(unreadable)?;
-                buffer.store(entries.decode()?, *needs_disk).await
+                buffer
+                    .store_peer_entries(entries.decode()?, *needs_disk)
+                    .await
             }
             Content::Values(encoded) => {
                 let mut values = Vec::new();

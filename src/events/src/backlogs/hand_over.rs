@@ -29,7 +29,7 @@ const ABSENT_MAX: Duration = Duration::from_secs(3);
 /// A cause names the refusals of this many peers.
 const REFUSALS_NAMED: usize = 4;
 
-/// Carries a page to a peer's [`Backlogs::store`](super::Backlogs::store).
+/// Carries a page to a peer's [`Backlogs::store_peer_page`](super::Backlogs::store_peer_page).
 pub trait PageSender: Sync {
     fn send<'a>(&'a self, peer: &'a NodeRow, page: &'a Page) -> BoxFuture<'a, Result<(), Refusal>>;
 }
@@ -127,7 +127,10 @@ impl<'a> HandOver<'a> {
         let mut peers = self.peers();
         loop {
             let _turn = self.turns.acquire().await;
-            let oldest = backlog.oldest(self.node).await.map_err(Obstacle::Disk)?;
+            let oldest = backlog
+                .read_oldest_page(self.node)
+                .await
+                .map_err(Obstacle::Disk)?;
             let Some((page, place)) = oldest else {
                 return Ok(());
             };
@@ -137,7 +140,7 @@ impl<'a> HandOver<'a> {
             let peer = self.offer(&page, &mut peers).await?;
             *given.entry(peer).or_default() += 1;
             self.set_cause(backlog, None);
-            backlog.remove(place).await.map_err(Obstacle::Disk)?;
+            backlog.remove_page(place).await.map_err(Obstacle::Disk)?;
         }
     }
 

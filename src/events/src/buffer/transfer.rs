@@ -77,7 +77,11 @@ impl Transfers {
     }
 
     /// Returns when the entries of a peer's [`Outgoing`] are durable.
-    pub(crate) async fn store(&self, entries: Vec<u8>, needs_disk: bool) -> Result<(), Refusal> {
+    pub(crate) async fn store_peer_entries(
+        &self,
+        entries: Vec<u8>,
+        needs_disk: bool,
+    ) -> Result<(), Refusal> {
         let store = |reply| Transfer::Store {
             entries,
             needs_disk,

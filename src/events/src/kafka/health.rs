@@ -55,7 +55,7 @@ impl Health {
         if self.states[queue] == State::Up {
             return;
         }
-        self.set(queue, State::Up);
+        self.set_queue_state(queue, State::Up);
         if self.metrics.is_up() {
             log::info!(brokers = self.config.kafka.brokers.join(","); "the bridge is connected to Kafka");
         }
@@ -77,7 +77,7 @@ impl Health {
         };
         self.metrics
             .set_failure(format!("its bridge {symptom} ({error}); {advice}"));
-        self.set(queue, state);
+        self.set_queue_state(queue, state);
         self.metrics.count_error(cause);
         if is_known {
             return;
@@ -109,7 +109,7 @@ impl Health {
         }
     }
 
-    pub(super) fn restamped(&mut self, topic: &str, error: &str) {
+    pub(super) fn warn_of_refused_timestamps(&mut self, topic: &str, error: &str) {
         if self.restamps.is_due() {
             log::warn!(topic = topic, error = error; "Kafka refuses the timestamps of records, which get the time of sending instead; check the topic's message.timestamp limits");
         }
@@ -123,7 +123,7 @@ impl Health {
         }
     }
 
-    fn set(&mut self, queue: usize, state: State) {
+    fn set_queue_state(&mut self, queue: usize, state: State) {
         self.states[queue] = state;
         let mut are_up = self.states.iter().map(|state| *state == State::Up);
         self.reserve.update(are_up.clone());

@@ -112,7 +112,7 @@ impl Sender<'_> {
                 }
                 self.metrics.buffer.retried.fetch_add(count as u64, Relaxed);
                 let mut health = self.health.borrow_mut();
-                health.restamped(self.topic, &failure.error);
+                health.warn_of_refused_timestamps(self.topic, &failure.error);
             }
             Outcome::Failed(failure) => return Err(failure),
         }

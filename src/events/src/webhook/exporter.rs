@@ -97,7 +97,7 @@ impl HttpExporter<'_> {
         });
         let group_of: HashMap<_, _> = items.collect();
         let (mut new, mut behind, has_waiting) =
-            (Vec::new(), Vec::new(), self.waiting.clients() > 0);
+            (Vec::new(), Vec::new(), self.waiting.client_count() > 0);
         for item in self.render(loan) {
             match group_of.get(&item.client_id) {
                 Some(at) => left[*at].items.push_back(item),
@@ -179,7 +179,7 @@ impl HttpExporter<'_> {
     async fn move_to_waiting(&self, left: &mut Vec<Group>, is_loan_full: bool) {
         let are_few = is_loan_full
             && (left.len() <= FEW_CLIENTS || self.is_shared() && are_few_tenants(left));
-        let are_many = is_loan_full && left.len() + self.waiting.clients() <= MANY_CLIENTS;
+        let are_many = is_loan_full && left.len() + self.waiting.client_count() <= MANY_CLIENTS;
         let is_singled_out = |failing: &Failing| {
             self.courier.accepted() > failing.accepted && !failing.last.is_rejection()
         };

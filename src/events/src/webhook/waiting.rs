@@ -75,12 +75,12 @@ impl Waiting {
         })
     }
 
-    pub(super) fn clients(&self) -> usize {
+    pub(super) fn client_count(&self) -> usize {
         self.lists.len()
     }
 
     pub(super) fn failing_clients(&self) -> usize {
-        self.clients()
+        self.client_count()
             .saturating_sub(lock(&self.progress).recovered.len())
     }
 
@@ -110,7 +110,7 @@ impl Waiting {
         let bytes: u64 = items()
             .map(|item| (size_of::<u128>() + item.json.len()) as u64)
             .sum();
-        if self.bytes() + bytes > settings.disk_bytes || self.clients() > CLIENTS_MAX {
+        if self.bytes() + bytes > settings.disk_bytes || self.client_count() > CLIENTS_MAX {
             return false;
         }
         let value = |item: &Item| {
@@ -146,7 +146,7 @@ impl Waiting {
         values: Vec<(String, Vec<u8>)>,
         capacity_bytes: u64,
     ) -> Result<(), Refusal> {
-        if self.clients() > CLIENTS_MAX {
+        if self.client_count() > CLIENTS_MAX {
             return Err(Refusal::Full);
         }
         let lists = self.lists();
@@ -159,7 +159,7 @@ impl Waiting {
     pub(super) async fn retry(&self, courier: &Courier<'_>) {
         let (failing, mut fruitless_passes) = (&RefCell::new(HashMap::default()), 0);
         loop {
-            while self.clients() == 0 {
+            while self.client_count() == 0 {
                 self.added.notified().await;
                 fruitless_passes = 0;
             }

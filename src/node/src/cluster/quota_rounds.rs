@@ -71,7 +71,7 @@ pub fn start(
     let requests = cluster.admin_requests();
     let (to_admin, others) = mpsc::channel(requests.max_capacity());
     cluster.spawn(run(cluster.clone(), shards, (sender, wanted)));
-    cluster.spawn(report(cluster.clone(), freed));
+    cluster.spawn(report_freed_bytes(cluster.clone(), freed));
     cluster.spawn(serve(cluster.me(), node, requests, to_admin));
     others
 }
@@ -133,7 +133,7 @@ fn decode_holdings(response: &[u8]) -> Option<Vec<Holding>> {
 }
 
 /// Tells all peers of the queued bytes that this node has freed.
-async fn report(cluster: Proposer, mut freed: UnboundedReceiver<(String, u64)>) {
+async fn report_freed_bytes(cluster: Proposer, mut freed: UnboundedReceiver<(String, u64)>) {
     let mut batch = Vec::new();
     while freed.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let request = Request::Freed(std::mem::take(&mut batch));

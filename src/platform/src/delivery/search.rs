@@ -80,7 +80,7 @@ impl Search {
         self.is_suspect_sent = suspect.is_some();
         if let Some(at) = suspect {
             self.sent.push(at);
-        } else if self.refusals() < Self::REFUSALS_MAX {
+        } else if self.refusal_count() < Self::REFUSALS_MAX {
             let count = self.planned.pop().unwrap_or(self.step);
             self.sent.extend(self.rest.iter().take(count));
         } else {
@@ -141,7 +141,7 @@ impl Search {
     }
 
     /// The suspects before the rest. Nothing later has been accepted, or they would have been decided.
-    fn refusals(&self) -> usize {
+    fn refusal_count(&self) -> usize {
         let next = self.rest.front().copied();
         self.suspects.partition_point(|(at, _)| Some(*at) < next)
     }

@@ -62,7 +62,7 @@ impl RotatingFile {
     }
 
     /// Buffers a line. If the line would take a non-empty file beyond the size limit, the file is rotated first.
-    pub(super) fn take(&mut self, line: &[u8]) {
+    pub(super) fn write_line(&mut self, line: &[u8]) {
         let held = self.size + self.buffer.len() as u64;
         if held > 0 && held + line.len() as u64 > self.rotation.size_bytes {
             self.write_buffer();

@@ -170,7 +170,7 @@ pub(super) enum Levels {
 }
 
 impl Levels {
-    fn take(self, level: Level) -> bool {
+    fn includes(self, level: Level) -> bool {
         match self {
             Self::All => true,
             Self::BelowError => level > Level::Error,
@@ -226,7 +226,7 @@ impl Outputs {
         }
     }
 
-    fn take(&mut self, level: Level, line: &[u8]) {
+    fn write_line(&mut self, level: Level, line: &[u8]) {
         if self.console.is_some() {
             if self.buffer.len() < CONSOLE_BYTES_MAX {
                 self.buffer_for_console(level, line);
@@ -237,9 +237,9 @@ impl Outputs {
         for output in self
             .files
             .iter_mut()
-            .filter(|output| output.levels.take(level))
+            .filter(|output| output.levels.includes(level))
         {
-            output.file.take(line);
+            output.file.write_line(line);
         }
     }
 
@@ -322,7 +322,7 @@ impl Outputs {
 
     fn log_own(&mut self, level: Level, message: &str) {
         let line = self.own_line(level, message);
-        self.take(level, line.as_bytes());
+        self.write_line(level, line.as_bytes());
     }
 
     fn reopen(&mut self) {
@@ -370,7 +370,7 @@ impl Writer {
             while let Some(next) = entry {
                 match next {
                     Entry::Line { level, line } => {
-                        self.outputs.take(level, &line);
+                        self.outputs.write_line(level, &line);
                         lines += 1;
                     }
                     Entry::Wake => {}

@@ -55,7 +55,7 @@ impl Insert<'_> {
         let mut sent = rows.encoded.len() as u64;
         if outcome.is_ok() || sent == 0 {
             let stored = outcome.map_err(advise)?.unwrap_or(sent);
-            rows.encoded.ignored(sent.saturating_sub(stored));
+            rows.encoded.count_ignored(sent.saturating_sub(stored));
             return Ok(());
         }
         let mut search = rows.encoded.search(batch, attempt);
@@ -65,7 +65,7 @@ impl Insert<'_> {
             let before = match outcome {
                 Ok(stored) => {
                     rows.encoded
-                        .ignored(sent.saturating_sub(stored.unwrap_or(sent)));
+                        .count_ignored(sent.saturating_sub(stored.unwrap_or(sent)));
                     match stored {
                         Some(0) => search.ignored(),
                         _ => search.accepted(),

@@ -118,8 +118,8 @@ impl<'a> Import<'a> {
     }
 
     /// Takes a page of the store at this position in the manifest.
-    pub fn add(&mut self, store: usize, page: &[u8]) -> anyhow::Result<()> {
-        self.stores[store].add(page)
+    pub fn load_page(&mut self, store: usize, page: &[u8]) -> anyhow::Result<()> {
+        self.stores[store].load_page(page)
     }
 
     /// Fills the new store, after the last page. `progress` gets the bytes of each commit.

@@ -49,7 +49,7 @@ impl Loading {
         create().with_context(|| format!("{} cannot be made", directory.display()))
     }
 
-    pub(super) fn add(&mut self, page: &[u8]) -> anyhow::Result<()> {
+    pub(super) fn load_page(&mut self, page: &[u8]) -> anyhow::Result<()> {
         let mut rows = Vec::new();
         row_list::decode(page, &mut rows)?;
         for &(table, key, value) in &rows {

@@ -29,7 +29,7 @@ impl RecentRemovals {
         *newest = stamp.max(*newest);
     }
 
-    pub(super) fn count_second(&mut self) {
+    pub(super) fn advance_one_second(&mut self) {
         self.seconds += 1;
         if self.seconds >= GENERATION_SECONDS {
             self.begin_generation();
@@ -53,11 +53,11 @@ mod tests {
     #[test]
     fn a_removal_stays_for_a_whole_generation_and_then_takes_no_memory() {
         let (mut removals, stamp) = (RecentRemovals::default(), Stamp::default());
-        (1..GENERATION_SECONDS).for_each(|_| removals.count_second());
+        (1..GENERATION_SECONDS).for_each(|_| removals.advance_one_second());
         removals.record_removal(7, stamp);
-        (0..GENERATION_SECONDS).for_each(|_| removals.count_second());
+        (0..GENERATION_SECONDS).for_each(|_| removals.advance_one_second());
         assert_eq!(removals.last(7), Some(stamp));
-        removals.count_second();
+        removals.advance_one_second();
         assert_eq!(removals.newer.capacity() + removals.older.capacity(), 0);
     }
 }

@@ -8,7 +8,7 @@ use corqtt_port::kernel::wall_ms;
 use corqtt_port::paging::{QueueOp, ToPager};
 use corqtt_settings::StorageSync;
 
-use super::{NotCommitted, Waiting, Writer, defers_commits, operations};
+use super::{NotCommitted, Waiting, Writer, defers_commits, operation_count};
 use crate::calendar::{ALIVE, ALIVE_WALL};
 use crate::counters::PERSISTENT_COUNTERS;
 use crate::downtime::Reboot;
@@ -90,7 +90,7 @@ impl Writer {
         for waiting in &mut batches {
             Self::answer(&self.answer_senders, waiting);
         }
-        let operations = operations(&batches);
+        let operations = operation_count(&batches);
         self.dropper.free(batches, operations);
         Ok(())
     }
@@ -159,7 +159,7 @@ impl Writer {
             return Err((error, Box::new(writes)));
         }
         let now = Instant::now();
-        let counts = [batches.len(), operations(batches), writes.len()];
+        let counts = [batches.len(), operation_count(batches), writes.len()];
         self.metrics.committed(counts, bytes, now - begun);
         let was_discarding = self.has_discarded();
         let published_bytes = writes.published_bytes();

@@ -19,7 +19,7 @@ impl Writer {
         self.tombstone_epochs = epochs;
     }
 
-    pub(super) fn tidy(&mut self) -> Result<()> {
+    pub(super) fn reclaim_log_and_tombstones(&mut self) -> Result<()> {
         if let Some(tombstones) = self.index.tombstones_mut() {
             tombstones.set_epoch(self.tombstone_epochs.current());
             (self.metrics.tombstones).store(tombstones.len() as u64, Relaxed);

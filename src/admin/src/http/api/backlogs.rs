@@ -127,5 +127,5 @@ async fn store(sources: &Sources, page: &Page) -> Result<(), Refusal> {
         return Err(Refusal::Stopping);
     }
     let backlogs = sources.backlogs.as_ref().ok_or(Refusal::NotConfigured)?;
-    backlogs.store(page).await
+    backlogs.store_peer_page(page).await
 }

@@ -90,7 +90,7 @@ impl Follower {
     }
 
     /// Takes over the settings of a reload, and fetches soon. Returns false, and does neither, if they are of another URL.
-    pub(super) fn adopt(&self, provider: &Arc<Provider>) -> bool {
+    pub(super) fn adopt_settings(&self, provider: &Arc<Provider>) -> bool {
         let is_same = self.provider.borrow().url == provider.url;
         if is_same && !Arc::ptr_eq(&self.provider.replace(provider.clone()), provider) {
             self.want_fetch();
@@ -120,7 +120,7 @@ impl Follower {
     ///
     /// # Errors
     /// Too many logins wait.
-    pub(super) fn waiter(&self, token_bytes: usize) -> Result<Waiter<'_>, Refusal> {
+    pub(super) fn admit_waiter(&self, token_bytes: usize) -> Result<Waiter<'_>, Refusal> {
         let weight = u32::try_from(1 + token_bytes / BYTES_PER_WEIGHT).unwrap_or(u32::MAX);
         let permit = self.waiting.try_acquire_many(weight).map_err(|_| {
             Refusal::busy("too many tokens with unknown keys wait for the identity provider")
@@ -146,14 +146,14 @@ impl Follower {
             let (began, mut requests) = (Instant::now(), 0);
             self.begun.set(self.begun.get() + 1);
             let fetched = provider.fetch(&mut requests).await;
-            let taken = fetched.and_then(|set| self.take(&provider, set));
+            let taken = fetched.and_then(|set| self.put_in_force(&provider, set));
             let pause = match taken {
                 Ok(()) => provider.refresh_interval,
                 Err(_) => provider.refresh_interval.min(RETRY_INTERVAL),
             };
-            self.report(&provider, taken.err());
+            self.report_fetch_outcome(&provider, taken.err());
             self.ended.send_replace(self.begun.get());
-            self.store(&provider).await;
+            self.write_key_file(&provider).await;
 
             used_until = used_until.max(began) + REQUEST_INTERVAL * requests;
             if used_until > began + BURST {
@@ -166,7 +166,7 @@ impl Follower {
     }
 
     /// Puts a fetched set in force.
-    fn take(&self, provider: &Provider, set: Value) -> Result<(), Failure> {
+    fn put_in_force(&self, provider: &Provider, set: Value) -> Result<(), Failure> {
         if set == self.published.borrow().0 && !self.keys.borrow().0.is_empty() {
             return Ok(());
         }
@@ -191,7 +191,7 @@ impl Follower {
     }
 
     /// Logs when the provider begins and ends to fail, and tells `status`.
-    fn report(&self, provider: &Provider, failure: Option<Failure>) {
+    fn report_fetch_outcome(&self, provider: &Provider, failure: Option<Failure>) {
         let url = provider.url.as_str();
         let is_empty = self.keys.borrow().0.is_empty();
         match (self.failure.replace(failure.clone()), &failure) {
@@ -214,7 +214,7 @@ impl Follower {
             .set_stale_keys(self.context.index, stale);
     }
 
-    async fn store(&self, provider: &Provider) {
+    async fn write_key_file(&self, provider: &Provider) {
         let set = match &*self.published.borrow() {
             (set, false) => set.clone(),
             (_, true) => return,
@@ -243,7 +243,7 @@ impl Waiter<'_> {
     ///
     /// # Errors
     /// That fetch has failed or is late, so nobody knows whether the key exists.
-    pub(super) async fn set_after(&self, tried: &KeySet) -> Result<Option<KeySet>, Refusal> {
+    pub(super) async fn await_other_keys(&self, tried: &KeySet) -> Result<Option<KeySet>, Refusal> {
         let follower = self.follower;
         let mut ended = follower.ended.subscribe();
         let is_in_time = loop {

@@ -23,7 +23,8 @@ impl KeyRing {
     /// `earlier` is the ring before a reload. Its fetched keys stay in force if their URL does.
     pub(crate) fn new(jwt: &Jwt, earlier: Option<&Self>, context: &KeyContext) -> Self {
         if let Some(Self(Keys::Fetched(follower))) = earlier {
-            if matches!(&jwt.0.origin, KeyOrigin::Provider(provider) if follower.adopt(provider)) {
+            if matches!(&jwt.0.origin, KeyOrigin::Provider(provider) if follower.adopt_settings(provider))
+            {
                 return Self(Keys::Fetched(follower.clone()));
             }
             follower.stop();
@@ -68,8 +69,8 @@ impl KeyRing {
             verified => return Ok(verified?),
         };
         jwt.check_claimed_issuer(token)?;
-        let waiter = follower.waiter(token.len())?;
-        while let Some(newer) = waiter.set_after(&keys).await? {
+        let waiter = follower.admit_waiter(token.len())?;
+        while let Some(newer) = waiter.await_other_keys(&keys).await? {
             keys = newer;
             refusal = match attempt(keys.clone()).await {
                 Err(Rejection::UnknownKey(refusal)) => refusal,

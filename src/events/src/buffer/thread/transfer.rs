@@ -67,7 +67,7 @@ impl BufferThread {
                 entries,
                 needs_disk,
                 reply,
-            } => drop(reply.send(self.store(&entries, needs_disk))),
+            } => drop(reply.send(self.store_peer_entries(&entries, needs_disk))),
         }
     }
 
@@ -84,7 +84,7 @@ impl BufferThread {
         }))
     }
 
-    fn store(&mut self, entries: &[u8], needs_disk: bool) -> Result<(), Refusal> {
+    fn store_peer_entries(&mut self, entries: &[u8], needs_disk: bool) -> Result<(), Refusal> {
         if needs_disk && self.disk.is_none() {
             return Err(Refusal::NoDisk);
         } else if self.disk_retry_at.is_some() {

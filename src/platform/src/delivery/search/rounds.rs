@@ -49,7 +49,7 @@ impl Rounds {
             let messages = self.refused.drain(..).flatten();
             self.search.rest = messages.chain(take(&mut self.search.rest)).collect();
         }
-        let proven = self.proven_suspects().min(REQUESTS_MAX);
+        let proven = self.proven_suspect_count().min(REQUESTS_MAX);
         (self.origin, self.sent) = if !self.refused.is_empty() {
             (Origin::Parts, self.split())
         } else if proven > 0 {
@@ -102,7 +102,7 @@ impl Rounds {
     }
 
     /// The number of suspects before the latest accepted message.
-    fn proven_suspects(&self) -> usize {
+    fn proven_suspect_count(&self) -> usize {
         let search = &self.search;
         (search.suspects).partition_point(|(at, _)| Some(*at) < search.latest_accepted)
     }
@@ -111,7 +111,7 @@ impl Rounds {
     fn is_all_refused(&self) -> bool {
         let next = self.refused.front().map(|request| request[0]);
         let before = (self.search.suspects).partition_point(|(at, _)| Some(*at) < next);
-        before >= self.proven_suspects() + Search::REFUSALS_MAX
+        before >= self.proven_suspect_count() + Search::REFUSALS_MAX
     }
 
     /// Splits the first refused requests.
