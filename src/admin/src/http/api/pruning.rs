@@ -35,6 +35,17 @@ pub(crate) struct Pruned {
     pub(super) gaps: Gaps,
 }
 
+impl Pruned {
+    /// Records whether the deletion is complete. A failure becomes a gap and counts as complete, so that the caller stops repeating.
+    pub(super) fn record_outcome(&mut self, is_complete: Result<bool, Failure>) {
+        self.complete = is_complete.unwrap_or_else(|failure| {
+            let problem = format!("the deletion has stopped: {}", failure.detail);
+            self.gaps.problems.push(problem);
+            true
+        });
+    }
+}
+
 /// What a preview or a deletion has left out.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = PruningGaps)]

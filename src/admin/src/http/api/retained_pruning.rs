@@ -152,11 +152,7 @@ async fn take_step(
 async fn delete_and_log(sources: Arc<Sources>, first: RetainedPruning, user: String) -> Pruned {
     let mut pruned = Pruned::default();
     let outcome = delete(&sources, &first, &mut pruned).await;
-    pruned.complete = outcome.unwrap_or_else(|failure| {
-        let problem = format!("the deletion has stopped: {}", failure.detail);
-        pruned.gaps.problems.push(problem);
-        true
-    });
+    pruned.record_outcome(outcome);
     log::info!(
         user = user.as_str(),
         tenant = sources.scope.tenant().unwrap_or_default(),

@@ -159,11 +159,7 @@ async fn find(
 async fn end_and_log(sources: Arc<Sources>, criteria: Criteria, user: String) -> Pruned {
     let mut pruned = Pruned::default();
     let outcome = end(&sources, &criteria, &mut pruned).await;
-    pruned.complete = outcome.unwrap_or_else(|failure| {
-        let problem = format!("the deletion has stopped: {}", failure.detail);
-        pruned.gaps.problems.push(problem);
-        true
-    });
+    pruned.record_outcome(outcome);
     log::info!(
         user = user.as_str(),
         tenant = sources.scope.tenant().unwrap_or_default(),
