@@ -10,6 +10,9 @@ use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
 
+/// How many purges, of up to 10 s each, one request spends on a sink's queue.
+const PURGES_MAX: usize = 6;
+
 pub(crate) const END_SESSION: NodeRequest<String, ClientId> =
     NodeRequest::slow("EndSession", |sources, id| {
         Box::pin(end_session(sources, id))
@@ -18,7 +21,7 @@ pub(crate) const END_SESSION: NodeRequest<String, ClientId> =
 async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
     if is_configured_sink(sources, id).await {
         // without its subscriptions, the sink would miss acknowledged messages until it has subscribed again
-        while !purge(sources, id).await?.complete {}
+        purge_sink(sources, id).await?;
         return Ok(ClientId { id: id.to_owned() });
     }
     let probe = |to| Probe::EndSession(sources.scope.id(id), to);
@@ -31,6 +34,18 @@ async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
         )),
         Outcome::NotHere => Err(no_session(id)),
     }
+}
+
+async fn purge_sink(sources: &Sources, id: &str) -> Result<(), Failure> {
+    for _ in 0..PURGES_MAX {
+        if purge(sources, id).await?.complete {
+            return Ok(());
+        }
+    }
+    Err(Failure::unavailable(
+        "the purge is not complete",
+        "only a part of the sink's queue was purged, since it is too long for one request; repeat the request",
+    ))
 }
 
 async fn is_configured_sink(sources: &Sources, id: &str) -> bool {
