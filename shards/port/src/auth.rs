@@ -18,6 +18,10 @@ pub use self::owner::Owner;
 use crate::ConnectionKey;
 pub use crate::compat::{AuthLease as Lease, Wish};
 
+/// How the cause of a refusal ends if the provider does not have the user name.
+#[doc(hidden)]
+pub const UNKNOWN_USER: &str = "unknown user";
+
 /// The client that a [`Question`] is about.
 #[derive(Clone, Debug)]
 pub struct Identity {

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corqtt_codec::{ReasonCode, namespace};
-use corqtt_port::auth::{Action, Identity, Proof, Question, Verdict};
+use corqtt_port::auth::{Action, Identity, Proof, Question, UNKNOWN_USER, Verdict};
 use corqtt_settings::CertificateTenant;
 use corqtt_settings::sources::DEFAULT_SOURCE;
 use tokio::sync::Notify;
@@ -213,7 +213,7 @@ impl Chain {
         of_token.map_or(Ok(()), Err)?;
         let others = order.into_iter().filter(|(_, policy)| !policy.is_hook());
         let last_resort = others.min_by_key(|(_, policy)| !policy.stores_passwords());
-        let source = last_resort.ok_or_else(|| Refusal::login("unknown user"))?;
+        let source = last_resort.ok_or_else(|| Refusal::login(UNKNOWN_USER))?;
         Ok((source, source.1.log_in(shard, question, client).await?))
     }
 

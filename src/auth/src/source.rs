@@ -27,6 +27,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use corqtt_codec::namespace;
+use corqtt_port::auth::UNKNOWN_USER;
 use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Matching, Rules};
 use futures_util::future::LocalBoxFuture;
@@ -205,7 +206,7 @@ impl Account {
     /// The password to check against, or why no password admits this user.
     pub(super) fn password(&self) -> Result<&Stored, &'static str> {
         let stored = match self {
-            Self::Unknown | Self::Alias(_) => return Err("unknown user"),
+            Self::Unknown | Self::Alias(_) => return Err(UNKNOWN_USER),
             Self::Forbidden(cause) => return Err(cause.text()),
             Self::ForbiddenIn(_) => return Err(Forbidden::NotAllowed.text()),
             Self::Allowed(stored) => stored,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 
 use corqtt_codec::{QoS, namespace};
+use corqtt_port::auth::UNKNOWN_USER;
 use corqtt_port::handover::is_segment_id;
 
 use crate::mqtt::activity::Start;
@@ -34,8 +35,6 @@ const SHORT_CONNECTION_MS: u64 = 10_000;
 /// The filters of one client that are looked at, and those of a shard that are checked for typing errors.
 const CLIENT_FILTERS_MAX: usize = 4;
 const UNMATCHED_FILTERS_MAX: usize = 32;
-/// How an auth provider refuses a name that it does not have.
-const UNKNOWN_USER: &str = "unknown user";
 
 /// What a shard knows of the clients of one tenant, or of all clients.
 #[doc(hidden)]

@@ -64,6 +64,7 @@ pub use files::{FileCheck, Files, ReloadRequest, StartCheck};
 pub(crate) use history::History;
 pub use metrics::Maxima;
 use permissions::Permissions;
+pub use scoped::{NO_TENANT, TENANT_NOTE_PREFIX};
 pub(crate) use serve::serve;
 pub(crate) use sources::{NodeSources, Sources};
 

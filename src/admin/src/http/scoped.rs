@@ -15,6 +15,11 @@ use super::extract::Params;
 use super::scope::Scope;
 use super::sources::Sources;
 
+/// How the 404 for an unknown tenant begins. `corqtt ctl`, also that of another release, tells it from an unknown route by this.
+pub const NO_TENANT: &str = "there is no tenant";
+/// What precedes the name in a note on a tenant. `corqtt ctl`, also that of another release, selects the notes by this.
+pub const TENANT_NOTE_PREFIX: &str = "the tenant ";
+
 impl Sources {
     /// Whether a receiver belongs to the request's tenant. A request without one has them all.
     pub(crate) fn has_receiver(&self, receiver: &str) -> bool {
@@ -52,7 +57,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
 
 pub(crate) fn no_tenant(name: &str) -> Failure {
     Failure::not_found(format!(
-        "there is no tenant {name}; GET /api/v1/tenants lists them"
+        "{NO_TENANT} {name}; GET /api/v1/tenants lists them"
     ))
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_codec::ReasonCode;
-use corqtt_port::auth::{Grant, LoginKey, Proof};
+use corqtt_port::auth::{Grant, LoginKey, Proof, UNKNOWN_USER};
 
 use super::{Client, Decision, Policy, in_tenant, key_of, name, new_grant};
 use crate::certificate;
@@ -79,7 +79,7 @@ impl Policy {
                 in_tenant(grant, tenant)
             }
             Logins::Token(jwt) => self.admit_by_token(jwt, client, key, password).await,
-            Logins::Hook(_) => Err(Refusal::login("unknown user")),
+            Logins::Hook(_) => Err(Refusal::login(UNKNOWN_USER)),
         }
     }
 

@@ -2,6 +2,7 @@
 //! `status`, `reload`, `top` and `scrub`: how the nodes are doing.
 
 use anyhow::Result;
+use corqtt_admin::http::{NO_TENANT, TENANT_NOTE_PREFIX};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -167,7 +168,7 @@ pub(super) fn status(ctl: &Context) -> Result<()> {
 
 fn drop_notes_on_other_tenants(nodes: &mut [Value], own: &str) {
     let is_of_other = |text: &str| {
-        let subject = text.strip_prefix("the tenant ");
+        let subject = text.strip_prefix(TENANT_NOTE_PREFIX);
         subject.is_some_and(|rest| rest.split(' ').next() != Some(own))
     };
     for notes in nodes
@@ -184,8 +185,7 @@ fn causes(ctl: &Context, nodes: &[Value]) -> Result<(Vec<Value>, Option<String>)
         Ok(answer) => answer,
         // a node before 0.6.0 answers 404 too, for the route
         Err(error)
-            if exit::status(&error) == Some(400)
-                || error.to_string().contains("there is no tenant") =>
+            if exit::status(&error) == Some(400) || error.to_string().contains(NO_TENANT) =>
         {
             return Err(error);
         }

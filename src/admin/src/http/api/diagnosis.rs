@@ -6,6 +6,7 @@
 //! Times are RFC 3339 in one format, so they compare as text. A client's text is quoted, which shows spaces and controls.
 
 use corqtt_codec::SHARE_PREFIX;
+use corqtt_port::auth::UNKNOWN_USER;
 use corqtt_shards::Cause;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -212,7 +213,7 @@ impl Case<'_> {
                 _ => format!("Its login from {ip} was refused"),
             };
             let user = match &*last.username {
-                "" if cause.ends_with("unknown user") => " It sent no user name.".to_owned(),
+                "" if cause.ends_with(UNKNOWN_USER) => " It sent no user name.".to_owned(),
                 name => labelled("User", name),
             };
             let text = format!("{event}: {cause}.{hint}{user}");

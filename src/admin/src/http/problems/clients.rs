@@ -14,6 +14,7 @@ use super::counted;
 use super::report::{Part, Report};
 use crate::http::history::Recent;
 use crate::http::metrics::Maxima;
+use crate::http::scoped::TENANT_NOTE_PREFIX;
 use crate::http::sources::Sources;
 use crate::http::totals::visit;
 
@@ -213,7 +214,7 @@ impl Quotas {
     fn report_reached(&self, to: &mut Report<'_>) -> bool {
         let mut shown = 0;
         for (name, quota, count) in &self.0 {
-            to.about(format!("the tenant {name}"), "tenants");
+            to.about(format!("{TENANT_NOTE_PREFIX}{name}"), "tenants");
             if to.has_risen(*count, quota.name()) {
                 shown += 1;
                 let text = format!(
