@@ -92,8 +92,24 @@ def test_subscribers_are_found_among_more_filters_than_one_step_reads(spawn):
 
 def test_a_publish_names_the_fields_that_it_ignored(api):
     assert "ignored_fields" not in publish(api, "a", "on")
-    answer = api.post(f"{MQTT}/message", {"topic_name": "a", "paylaod": "on", "retain": True, "properties": {"expiry": 5}})
-    assert answer["ignored_fields"] == ["paylaod", "properties.expiry"]
+    answer = api.post(f"{MQTT}/message", {"topic_name": "a", "paylaod": "on", "properties": {"expiry": 5}})
+    assert (answer["payload"], answer["ignored_fields"]) == ("", ["paylaod", "properties.expiry"])
+
+
+def test_a_misspelt_payload_deletes_no_retained_value(api):
+    def send(**fields):
+        return api.request("POST", f"{MQTT}/message", {"topic_name": "misspelt", "retain": True, "qos": 1, **fields})
+
+    def is_kept():
+        return api.get("/api/v1/prune/retained", filter="misspelt")["count"] == 1
+
+    for deletion in ({}, {"payload": "", "sender": "script"}):
+        send(payload="on").expect(200)
+        refusal = send(paylaod="off")
+        assert refusal.status == 400 and '"paylaod"' in refusal.json["detail"]
+        assert is_kept()
+        send(**deletion).expect(200)
+        assert not is_kept()
 
 
 def test_traces_and_queues_need_a_login_on_loopback_too(api):

@@ -26,7 +26,9 @@ pub(super) struct Publication {
     #[serde(skip_serializing_if = "Option::is_none")]
     tenant: Option<String>,
     topic_name: String,
-    payload: String,
+    /// Empty by default. An empty retained message deletes the topic's value.
+    #[schema(value_type = String, default = "")]
+    payload: Option<String>,
     retain: bool,
     #[schema(maximum = 2)]
     qos: u8,
@@ -80,9 +82,10 @@ struct Properties {
 #[utoipa::path(post, path = "/api/v1/mqtt/message", tag = "messages", params(Scoped), request_body = Publication, responses((status = OK, body = Published)))]
 pub(super) async fn publish(
     Scoped(sources): Scoped,
-    JsonBody(publication): JsonBody<Publication>,
+    JsonBody(mut publication): JsonBody<Publication>,
 ) -> Answer<Published> {
     publish::publish(&sources, publication.message(&sources.scope)?).await?;
+    publication.payload.get_or_insert_default();
     let nested = publication
         .properties
         .iter()
@@ -100,9 +103,16 @@ impl Publication {
         check_topic(&self.topic_name)?;
         let qos =
             QoS::from_bits(self.qos).ok_or_else(|| Failure::bad_request("qos is 0, 1 or 2"))?;
+        // the unknown field may be a misspelt `payload`
+        if let (true, None, Some(name)) = (self.retain, &self.payload, self.unknown.keys().next()) {
+            return Err(Failure::bad_request(format!(
+                "the field {name:?} is unknown, and a retained message without payload would delete the topic's value; correct the field, or set payload to \"\" to delete"
+            )));
+        }
+        let text = self.payload.as_deref().unwrap_or_default();
         let payload = match self.payload_encoding.as_deref() {
-            None | Some("" | "plain") => self.payload.clone().into_bytes(),
-            Some("base64") => from_base64("payload", &self.payload)?,
+            None | Some("" | "plain") => text.as_bytes().to_vec(),
+            Some("base64") => from_base64("payload", text)?,
             Some(_) => return Err(Failure::bad_request("payload_encoding is plain or base64")),
         };
         let properties = self.properties.as_ref();
