@@ -100,6 +100,29 @@ def test_passwd_refuses_and_leaves_the_file_alone(tmp_path, contents, arguments,
     assert text in done.stderr
 
 
+@pytest.mark.parametrize("restarts", [False, True], ids=["reload", "restart"])
+def test_a_single_broker_names_the_users_that_a_restored_file_deletes(spawn, tmp_path, restarts):
+    subprocess.run([binary(), "init", tmp_path / "site", "c01=127.0.0.1"], check=True, capture_output=True, timeout=DEADLINE)
+    file = tmp_path / "site/c01/users/mqtt.yml"
+    conf = yaml.safe_dump({"auth": {"way": 1, "datasource": "file", "conf-path": str(file)}})
+
+    def start():
+        return spawn(conf=conf, arguments=[f"--storage-path={tmp_path / 'store'}"])
+
+    assert passwd(file, "ann", password="first").returncode == 0
+    saved = file.read_text()
+    assert passwd(file, "bob", password="first").returncode == 0
+    broker = start()
+    if restarts:
+        broker.stop()
+        file.write_text(saved)
+        broker = start()
+    else:
+        file.write_text(saved)
+        broker.reload()
+    assert "ann" not in broker.await_line("WARN", "the users file deletes users", "users=bob").partition("users=")[2]
+
+
 def test_a_bad_users_file_leaves_the_old_one_in_force(open_site):
     site = open_site()
     ann = site.user({"#": BOTH})

@@ -3,6 +3,7 @@
 //!
 //! A single broker needs it for its users. A cluster has records of those, and needs it for the keys beside `users`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -43,6 +44,13 @@ impl LastUsers {
 
     fn read(&self) -> Option<Document> {
         parse(&self.0, read_text(&self.0).ok()?)
+    }
+
+    /// The names of the users in the copy, if there is one.
+    pub(super) fn names(&self) -> Option<BTreeSet<String>> {
+        let last = self.read()?;
+        let users = last.users().filter(|(_, user)| !user.is_empty());
+        Some(users.map(|(name, _)| name.to_owned()).collect())
     }
 
     /// For a single broker: whether `text`, the users file, is an old copy.

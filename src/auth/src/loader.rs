@@ -114,11 +114,18 @@ impl Loader {
             last_users: is_primary.then(|| LastUsers::new(settings)),
             reloaded: Notify::new(),
         };
+        // the file may have been edited or replaced while the broker was stopped; a cluster finds that in its first merge
+        let last_users = loader.last_users.as_ref();
+        let last_users = last_users.filter(|_| !is_clustered && text.is_some());
+        let before = last_users.and_then(LastUsers::names);
         let mut in_force = loader.lock();
         if let Err(why) = loader.take_text(&mut in_force, source, text) {
             log::warn!("{why}");
         }
         loader.put_in_force(&mut in_force, source);
+        if let Some(before) = before {
+            loader.log_changed_users(&before, &in_force.names);
+        }
         drop(in_force);
         loader
     }
@@ -344,11 +351,14 @@ impl Loader {
             before.extend(in_force.names.get(&user).cloned());
         }
         if *self.has_users.borrow() {
-            let now = &in_force.names;
-            log_users(self.path(), "adds", now.difference(&before));
-            log_users(self.path(), "deletes", before.difference(now));
+            self.log_changed_users(&before, &in_force.names);
         }
         Ok(source)
+    }
+
+    fn log_changed_users(&self, before: &BTreeSet<String>, now: &BTreeSet<String>) {
+        log_users(self.path(), "adds", now.difference(before));
+        log_users(self.path(), "deletes", before.difference(now));
     }
 
     /// Gives `source`, which has the users file `text`, the entries that count instead of the file's.
