@@ -2,12 +2,14 @@
 """`corqtt ctl`, mostly with one broker. docs/test_runbooks.py and cluster/test_rebalance.py have the commands for clusters."""
 
 import contextlib
+import http.server
 import json
 import os
 import pty
 import re
 import signal
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
@@ -22,6 +24,7 @@ from harness.login import PASSWORD, dashboard_command
 from harness.ports import free_ports
 from harness.receiver import Receiver
 from harness.redis import store_flags
+from harness.transport import LOOPBACK
 from harness.wire import CONNACK, Wire, connect, opened
 
 # clears the screen, sets the title, goes to the line's start, and writes backwards
@@ -231,6 +234,27 @@ def test_a_login_that_cannot_be_saved_changes_no_password(spawn, tmp_path):
     refusal = Ctl(tmp_path / "no-folder").run("login", url(broker), stdin=f"{PASSWORD}\nthe first try\n", status=1).stderr
     assert "the password is unchanged" in refusal and "XDG_CONFIG_HOME" in refusal
     assert "changed the password" in Ctl(tmp_path).run("login", url(broker), stdin=f"{PASSWORD}\nthe second try\n").stderr
+
+
+def test_a_reload_that_ends_the_callers_login_succeeds(tmp_path):
+    class Node(http.server.BaseHTTPRequestHandler):
+        """A real broker also applies a new password by itself, and might do so before the reload."""
+
+        def answer(self, status, content):
+            self.send_response(status)
+            self.end_headers()
+            self.wfile.write(json.dumps(content).encode())
+
+        def do_POST(self):
+            self.answer(200, [{"node": "", "err": "", "items": [{"what": "users", "of": "dashboard", "result": "applied"}]}])
+
+        def do_GET(self):
+            self.answer(401, {"error": "unauthorized", "detail": "log in"})
+
+    with http.server.HTTPServer((LOOPBACK, 0), Node) as node, contextlib.ExitStack() as stack:
+        threading.Thread(target=node.serve_forever, args=(0.01,), daemon=True).start()
+        stack.callback(node.shutdown)
+        assert "has ended your login" in Ctl(tmp_path).run(f"--url=http://{LOOPBACK}:{node.server_port}", "reload").stderr
 
 
 def test_contexts_serve_several_brokers_and_an_initial_password_is_changed(spawn, tmp_path):

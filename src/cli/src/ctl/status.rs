@@ -266,7 +266,13 @@ pub(super) fn reload(ctl: &Context, same_secrets: bool) -> Result<()> {
         ))),
         _ => {
             // a sink reads its token only when it connects, and a new address is bound only at a start
-            let problems = listed(&nodes(ctl)?, "problems");
+            let problems = match nodes(ctl) {
+                Err(error) if exit::status(&error) == Some(401) => {
+                    tell("the reload is applied, and has ended your login; log in again, and run corqtt ctl status to see whether the nodes would start with their files");
+                    return Ok(());
+                }
+                nodes => listed(&nodes?, "problems"),
+            };
             let obstacle = problems
                 .into_iter()
                 .find(|text| text.contains("would not start again"));
