@@ -15,7 +15,9 @@ from api.routes import eventually
 from cluster.sessions import admitted, leave, resumed, sleeper
 from damage.load import EVENTS
 from harness import V5, Deadline
+from harness.backup import url
 from harness.broker import ExitedAtStart, binary
+from harness.ctl import Ctl
 from harness.http import Api
 from harness.redis import store_flags
 from harness.wire import PUBACK, opened, persistent, publish, will_of
@@ -158,6 +160,16 @@ def test_a_deleted_store_is_noticed(spawn, tmp_path, store):
     assert_serves_what_needs_no_store(broker, name, "was deleted")
     device.close()
     eventually(lambda: retained(broker, "state"), {}.__eq__, "the will takes the outdated value away")
+
+
+@pytest.mark.full
+def test_a_ban_that_cannot_be_stored_holds_and_its_answer_says_so(spawn, tmp_path, store):
+    broker = starter(spawn, store, tmp_path / "store")()
+    shutil.rmtree(tmp_path / "store")
+    eventually(lambda: state(broker), "unwritable".__eq__, "the failure shows")
+    refusal = Ctl(tmp_path, url(broker)).run("ban", "intruder", status=1).stderr
+    assert "503" in refusal and "the change is in force, but is lost if the broker restarts" in refusal
+    assert connack(broker, "intruder").reason == BANNED
 
 
 def test_a_repair_without_room_says_what_it_needs_and_leaves_nothing(spawn, tmp_path, store):

@@ -189,14 +189,30 @@ pub(crate) async fn set(sources: &Sources, id: &str, is_banned: bool) -> Result<
         return Err(Failure::bad_request("a client id has at most 65535 bytes"));
     }
     let probe = |to| Probe::SetBan(id.into(), is_banned, to);
-    let outcome = sources.shards.order(probe).await?;
+    let outcome = sources.shards.order(probe).await;
     sources.api.scans.clear();
-    if matches!(outcome, Outcome::Refused(_)) {
-        return Err(Failure::conflict(
+    match outcome {
+        Ok(Outcome::Refused(_)) => Err(Failure::conflict(
             "the list of bans is full; lift some first",
-        ));
+        )),
+        Ok(_) => Ok(()),
+        Err(_) if is_applied_but_not_stored(sources, id, is_banned).await => {
+            Err(Failure::unavailable(
+                "the change is not stored",
+                "the change is in force, but is lost if the broker restarts before its store can be written again; check the store; GET /api/v1/bans lists the bans in force",
+            ))
+        }
+        Err(no_reply) => Err(no_reply.into()),
     }
-    Ok(())
+}
+
+/// A single broker applies a change at once, and answers when its store has it. A tenant's record is only a part of a change.
+async fn is_applied_but_not_stored(sources: &Sources, entry: &str, is_banned: bool) -> bool {
+    let has_failed = (sources.store.as_ref()).is_some_and(|store| store.state() != "ok");
+    has_failed
+        && sources.cluster.is_none()
+        && !is_record(entry)
+        && is_listed(sources, entry).await.ok() == Some(is_banned)
 }
 
 async fn confirm_all(sources: &Sources, changes: &Changes) -> Result<(), Failure> {
