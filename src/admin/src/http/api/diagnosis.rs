@@ -7,7 +7,7 @@
 
 use corqtt_codec::SHARE_PREFIX;
 use corqtt_port::auth::UNKNOWN_USER;
-use corqtt_shards::Cause;
+use corqtt_shards::{BRIDGE_ID_PREFIX, Cause};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -162,9 +162,8 @@ impl Case<'_> {
         let disconnects = &self.evidence.disconnects;
         let unplanned = disconnects
             .iter()
-            .filter(|end| self.is_recent(&end.at) && !end.reason.starts_with(PLANNED));
-        let (takeovers, failures): (Vec<_>, Vec<_>) =
-            unplanned.partition(|end| TAKEOVERS.iter().any(|ending| end.reason.ends_with(ending)));
+            .filter(|end| self.is_recent(&end.at) && !is_planned(end));
+        let (takeovers, failures): (Vec<_>, Vec<_>) = unplanned.partition(|end| is_takeover(end));
         if let ([last, _, ..], Some(_)) = (&failures[..], self.online()) {
             let text = format!(
                 "At least {} of its connections have failed in the last five minutes ({}).",
@@ -219,7 +218,7 @@ impl Case<'_> {
             let text = format!("{event}: {cause}.{hint}{user}");
             findings.explain(severity, "login-refused", cause_of(last), text);
         } else {
-            let is_trouble = self.online().is_none() && !last.reason.starts_with(PLANNED);
+            let is_trouble = self.online().is_none() && !is_planned(last);
             let text = format!("Last disconnect ({}).{hint}", last.reason);
             match is_trouble {
                 true => findings.explain(Warning, "disconnected", cause_of(last), text),
@@ -271,7 +270,8 @@ impl Case<'_> {
     /// A subscriber that has returned to an empty session has missed what was published meanwhile.
     fn check_continuity(&self, client: &Client, findings: &mut Findings) {
         let mut ends = self.evidence.disconnects.iter();
-        let was_here = ends.any(|end| end.at <= client.connected_at && !end.is_denial());
+        let was_here =
+            ends.any(|end| end.at <= client.connected_at && !end.is_denial() && !is_move(end));
         if !(client.online
             && client.counters.session_new
             && client.subscription_count > 0
@@ -438,6 +438,19 @@ fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
+fn is_takeover(end: &Disconnect) -> bool {
+    TAKEOVERS.iter().any(|ending| end.reason.ends_with(ending))
+}
+
+/// No device can have the client id of a bridge or sink, so a takeover of its session is a move between nodes.
+fn is_move(end: &Disconnect) -> bool {
+    end.id.starts_with(BRIDGE_ID_PREFIX) && is_takeover(end)
+}
+
+fn is_planned(end: &Disconnect) -> bool {
+    end.reason.starts_with(PLANNED) || is_move(end)
+}
+
 fn cause_of(end: &Disconnect) -> Option<Cause> {
     Cause::named(end.cause.as_deref()?)
 }
@@ -472,5 +485,41 @@ fn labelled(label: &str, text: &str) -> String {
         String::new()
     } else {
         format!(" {label}: {text:?}.")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn warnings_after_takeover(id: &str) -> Vec<&'static str> {
+        let end = json!({
+            "id": id, "username": "", "ip": "unix", "cause": "duplicate-id", "at": rfc3339(0), "node": "c01",
+            "reason": "broker: its client id is connected to another node",
+        });
+        let evidence = Evidence {
+            disconnects: vec![serde_json::from_value(end).expect("a disconnect")],
+            ..Evidence::default()
+        };
+        let case = Case {
+            evidence: &evidence,
+            bans: &[],
+            holder: Some("c02".to_owned()),
+            missing_nodes: &[],
+            near_misses: Vec::new(),
+            strategy: String::new(),
+            now_ms: 0,
+        };
+        let findings = case.findings().into_iter();
+        let warnings = findings.filter(|finding| finding.severity <= Warning);
+        warnings.map(|finding| finding.cause).collect()
+    }
+
+    #[test]
+    fn a_sink_that_moves_between_nodes_is_not_two_devices() {
+        assert_eq!(warnings_after_takeover("$bridge:$sink-a"), ["moving"]);
+        assert!(warnings_after_takeover("sensor").contains(&"duplicate-id"));
     }
 }

@@ -140,7 +140,7 @@ struct LastDisconnect {
 /// A connection that ended or was refused.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Disconnect {
-    id: String,
+    pub(crate) id: String,
     pub(crate) username: String,
     pub(crate) ip: String,
     pub(crate) reason: String,
