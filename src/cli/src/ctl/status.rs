@@ -2,6 +2,7 @@
 //! `status`, `reload`, `top` and `scrub`: how the nodes are doing.
 
 use anyhow::Result;
+use corqtt_admin::http::{NO_TENANT, TENANT_NOTE_PREFIX};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -167,7 +168,7 @@ pub(super) fn status(ctl: &Context) -> Result<()> {
 
 fn drop_notes_on_other_tenants(nodes: &mut [Value], own: &str) {
     let is_of_other = |text: &str| {
-        let subject = text.strip_prefix("the tenant ");
+        let subject = text.strip_prefix(TENANT_NOTE_PREFIX);
         subject.is_some_and(|rest| rest.split(' ').next() != Some(own))
     };
     for notes in nodes
@@ -184,8 +185,7 @@ fn causes(ctl: &Context, nodes: &[Value]) -> Result<(Vec<Value>, Option<String>)
         Ok(answer) => answer,
         // a node before 0.6.0 answers 404 too, for the route
         Err(error)
-            if exit::status(&error) == Some(400)
-                || error.to_string().contains("there is no tenant") =>
+            if exit::status(&error) == Some(400) || error.to_string().contains(NO_TENANT) =>
         {
             return Err(error);
         }
@@ -266,7 +266,13 @@ pub(super) fn reload(ctl: &Context, same_secrets: bool) -> Result<()> {
         ))),
         _ => {
             // a sink reads its token only when it connects, and a new address is bound only at a start
-            let problems = listed(&nodes(ctl)?, "problems");
+            let problems = match nodes(ctl) {
+                Err(error) if exit::status(&error) == Some(401) => {
+                    tell("the reload is applied, and has ended your login; log in again, and run corqtt ctl status to see whether the nodes would start with their files");
+                    return Ok(());
+                }
+                nodes => listed(&nodes?, "problems"),
+            };
             let obstacle = problems
                 .into_iter()
                 .find(|text| text.contains("would not start again"));
