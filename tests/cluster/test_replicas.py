@@ -147,7 +147,6 @@ def test_the_store_commands_know_of_copies_and_a_missing_store_comes_back_from_t
     name, topic = queued_at(third, first)
     cluster.kill()
     own, (copy,) = cluster.directory / "2/store", (cluster.directory / "0/store/replicas").glob("*-node3")
-    copy = shutil.copytree(copy, cluster.directory / "copy")
     own_rows, copied_rows = dumped(cluster, own), dumped(cluster, copy)
     assert name.encode() in own_rows["sessions"] & copied_rows["sessions"]
     assert own_rows["chunks"] == copied_rows["chunks"]
@@ -159,8 +158,10 @@ def test_the_store_commands_know_of_copies_and_a_missing_store_comes_back_from_t
     refused = store_command(cluster, own, "load", "-", f"--raft-dir={cluster.directory / '2/raft'}")
     assert refused.returncode == 1
     assert "has copies" in refused.stderr
+    # the commands have left the only current copy usable
     cluster.bring_back(0, 1, 2)
     assert_whole(cluster.nodes[2], name, topic)
+    assert not is_logged(cluster, "corqtt store has changed it")
 
 
 @pytest.mark.parametrize("settings", [{"cluster": {"replicas": 1}}, {"store": "memory"}], ids=["one-copy", "memory"])

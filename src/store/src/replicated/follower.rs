@@ -24,8 +24,8 @@ use crate::row_list;
 use crate::verify_engine;
 use crate::{EngineOptions, FORMAT, exists, open_flagged, paging, stored_number};
 
-/// A file in the directory of a follower into which `corqtt store` has applied entries that may never be committed.
-pub(super) const DETACHED: &str = "DETACHED";
+/// A file in the directory of a follower into which `corqtt store`, up to 0.5.0, has applied entries that may never be committed.
+const DETACHED: &str = "DETACHED";
 
 /// An adopter deletes queues only at the end if its disk has this many times the store's size free.
 const DEFERRING_ROOM: u64 = 3;

@@ -12,6 +12,7 @@ mod follower;
 mod format;
 mod local;
 mod logged;
+mod overlay;
 mod start;
 
 pub(super) use local::Local;

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use corqtt_cluster::{LogWriter, ReplicaLog, find_replica, find_returned, replica_damage};
-use corqtt_port::files::{Open, files};
+use corqtt_port::files::files;
 use corqtt_port::integrity::{DamageFlag, damaged};
 use corqtt_port::simulation::reached;
 use corqtt_settings::StorageWay;
 
 use super::applier::Applier;
-use super::follower::DETACHED;
 use super::format;
 use super::local::Local;
+use super::overlay::Overlay;
 use crate::damage::{Record, aside};
 use crate::engine::{Engine, EngineError, Table, read_all};
 use crate::index::STAMP;
@@ -121,8 +121,8 @@ pub(crate) fn open(
     Ok((Box::new(engine), Some(Arc::new(local))))
 }
 
-/// For `corqtt store`: applies the whole log to the engine in `path`, which may be a node's own or a follower's. Also returns
-/// why the log is of no use, if it is damaged or missing.
+/// For `corqtt store`: applies the whole log to the engine in `path`, which may be a node's own. A follower's gets it only in
+/// memory. Also returns why the log is of no use, if it is damaged or missing.
 pub(crate) fn apply_tail(
     engine: Box<dyn Engine>,
     path: &Path,
@@ -130,7 +130,10 @@ pub(crate) fn apply_tail(
     let mut applier = Applier::new(engine)?;
     let applied = match applier.own_replica() {
         Some(id) => own_log(&mut applier, path, id).map(drop),
-        None if ReplicaLog::exists(path) && applier.applied() > 0 => detach(&mut applier, path),
+        None if ReplicaLog::exists(path) && applier.applied() > 0 => {
+            applier.engine = Box::new(Overlay::new(applier.engine));
+            apply_follower_log(&mut applier, path)
+        }
         None => Ok(()),
     };
     let unfit = match applied {
@@ -145,14 +148,12 @@ pub(crate) fn apply_tail(
     Ok((applier.engine, unfit))
 }
 
-fn detach(applier: &mut Applier, path: &Path) -> anyhow::Result<()> {
+fn apply_follower_log(applier: &mut Applier, path: &Path) -> anyhow::Result<()> {
     let log = ReplicaLog::open(path)?;
     ensure!(
         log.last_index() > 0,
         "this copy was still being filled; use another one"
     );
-    files().open(&path.join(DETACHED), Open::Truncate)?;
-    sync_names(&[path.to_owned()])?;
     Ok(applier.catch_up(&log, log.last_index())?)
 }
 

@@ -141,7 +141,7 @@ impl SimulatedStore {
 pub type NamedRow = (&'static str, Vec<u8>, Vec<u8>);
 
 /// The rows that all copies of a store agree on, after the whole log of the copy in `directory`: a node's `storage-path`, or
-/// that of a follower. This changes the copy's files, as `corqtt store dump` does.
+/// that of a follower. This changes a node's own files, as `corqtt store dump` does.
 pub fn replicated_rows(way: StorageWay, directory: &Path) -> anyhow::Result<Vec<NamedRow>> {
     let engine = open_engine(way, directory, DamageFlag::of(directory))?;
     let (engine, unfit) = replicated::apply_tail(engine, directory)?;
