@@ -150,10 +150,12 @@ impl Removed {
         self.queue.entry_count() >= max || self.bytes > SHARED_BYTES_MAX.max(self.share.key_bytes)
     }
 
-    /// Whether the tombstone `removed` is obsolete at `now`: no older message of its topic can still arrive.
+    /// Whether the tombstone `removed` can go at `now`: no older message of its topic can still arrive, and a cluster's node has
+    /// enough newer ones.
     fn is_over(&self, removed: Stamp, now: Stamp) -> bool {
         removed.time + ON_ITS_WAY_MAX < now.time
-            && (self.passed.is_none() || self.is_passed(removed))
+            && (self.passed.is_none()
+                || self.is_passed(removed) && self.queue.entry_count() >= OBSOLETE_KEPT)
     }
 
     /// Whether every member of the cluster has, or had, the deletion or message with this stamp.
@@ -268,13 +270,14 @@ mod tests {
             ]
         );
         removed.passed = Some(2);
+        for _ in 3..OBSOLETE_KEPT {
+            removed.add_tombstone("later", later);
+        }
+        assert!(removed.is_after("first", at(1)), "an old disk may need it");
         removed.add_tombstone("later", later);
-        let left: Vec<_> = removed
-            .from(0)
-            .map(|(number, topic, _)| (number, topic))
-            .collect();
-        assert_eq!(left, [(1, "second"), (2, "later"), (3, "later")]);
-        assert_eq!(removed.from(3).count(), 1);
+        removed.add_tombstone("later", later);
+        assert_eq!(removed.from(0).next(), Some((1, "second", at(3))));
+        assert_eq!(removed.from(OBSOLETE_KEPT as u64 + 1).count(), 1);
         for _ in 0..SHARED_MAX {
             removed.add_tombstone("more", later);
         }
