@@ -173,9 +173,6 @@ def test_a_group_is_declared_only_in_its_tenant(own_site, closing):
     site = own_site({"mqtt": {"shared": {"declared": [DECLARED | {"tenant": "acme"}]}}}, listeners=listeners())
     put(site.nodes[0], "acme")
     inside, outside = (closing(Crew(nodes, root="jobs")) for nodes in (in_tenant(site.nodes), site.nodes))
-    for node in inside.nodes:
-        prober = inside.publisher(node)
-        inside.until(lambda prober=prober: prober.publish("jobs/probe", qos=1, message_expiry_interval=0) == 0, "the group exists")
     for crew in (inside, outside):
         crew.publish(90)
         crew.hire(clean=True)

@@ -96,6 +96,21 @@ impl Shard {
         self.groups.declare(filters.collect(), changes);
     }
 
+    /// Begins a new tenant's declared group without waiting for the sweep. Returns whether its segment is yet to be known here.
+    pub(crate) fn awaits_declared(&mut self, filter: &str) -> bool {
+        self.declare_groups();
+        let view = self.router.topics().group(filter);
+        self.groups.is_declared(filter)
+            && self.may_keep_declared()
+            && !view.is_some_and(GroupView::is_persistent)
+    }
+
+    fn may_keep_declared(&self) -> bool {
+        self.fence.is_current()
+            && !self.lifecycle.is_draining()
+            && !self.cluster.redirects().is_leaving()
+    }
+
     /// Whether this is the shard on which this node keeps a segment for a declared group.
     fn keeps_declared(&self, filter: &str) -> bool {
         self.groups.is_declared(filter) && self.home_shard_of(filter) == self.me
@@ -131,9 +146,7 @@ impl Shard {
             false => self.dispatch_freely(&mut group),
         };
         let is_keeper = self.keeps_declared(&group.filter);
-        let may_keep = self.fence.is_current()
-            && !self.lifecycle.is_draining()
-            && !self.cluster.redirects().is_leaving();
+        let may_keep = self.may_keep_declared();
         let may_be_memberless = self.end_if_memberless(&mut group);
         let tend_ms = self.tend_segments(&mut group, is_keeper && may_keep);
         let report_ms = self.send_reports(&mut group, pass);

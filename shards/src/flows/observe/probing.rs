@@ -173,6 +173,9 @@ pub enum Probe {
     /// Why the clients of a namespace, or all clients, are refused, dropped or unstable.
     #[doc(hidden)]
     Causes(Option<Box<str>>, ReplyTo<ShardCauses>),
+    /// Whether the shard still lacks the route of the declared group with this qualified filter.
+    #[doc(hidden)]
+    AwaitsDeclared(String, ReplyTo<bool>),
 }
 
 impl Probe {
@@ -188,6 +191,7 @@ impl Probe {
                 | Self::EndSession(..)
                 | Self::SetBan(..)
                 | Self::HasBan(..)
+                | Self::AwaitsDeclared(..)
                 | Self::OpenTap(..)
                 | Self::CloseTap(_)
         )
@@ -278,6 +282,7 @@ impl Shard {
             Probe::Attempts(to) => reply(to, self.report_attempts()),
             Probe::Filters(scan, hidden, to) => reply(to, self.scan_filters(&scan, &hidden, cost)),
             Probe::Groups(which, from, to) => reply(to, self.scan_groups(&which, from, cost)),
+            Probe::AwaitsDeclared(filter, to) => reply(to, self.awaits_declared(&filter)),
             Probe::CountSubscribers(all, to) => reply(to, self.count_subscribers(&all, cost)),
             Probe::Retained(from, search, to) => {
                 reply(to, self.scan_retained(&from, &search, cost))

@@ -151,9 +151,18 @@ async fn confirm(sources: &Sources, entry: &str) -> Result<(), Failure> {
         while own().is_none_or(|own| own.rank() < record.rank()) {
             sleep(CONFIRM_PERIOD).await;
         }
+        let declared = sources.api.declared_groups();
+        let declared = declared.filter(|(group, _)| group.tenant.as_deref() == Some(&record.name));
+        for filter in Vec::from_iter(declared.filter_map(|(_, qualified)| qualified)) {
+            let probe = |to| Probe::AwaitsDeclared(filter.clone(), to);
+            while sources.shards.ask_each(probe).await?.contains(&true) {
+                sleep(CONFIRM_PERIOD).await;
+            }
+        }
+        Ok::<(), Failure>(())
     };
     let behind = |_| Failure::unavailable("the node is behind its cluster", "check its /readyz");
-    timeout(REPLY_MAX, applied).await.map_err(behind)?;
+    timeout(REPLY_MAX, applied).await.map_err(behind)??;
     if let (TenantState::Deleted, Some(letters)) = (record.state, &sources.dead_letters) {
         let removed = letters.clone().remove_deleted().await;
         removed.map_err(super::dead_letters::unreadable)?;
