@@ -32,7 +32,7 @@ pub enum BridgeRequest {
     Attach(Arc<str>, oneshot::Sender<BridgeSession>),
     /// Sets how many unacknowledged messages the bridge takes.
     Window(Arc<str>, u16),
-    /// The client ids of all configured bridges. The shard warns of the sessions of any others.
+    /// The client ids of all configured bridges. The shard reports the sessions of any others.
     Configured(Arc<[Arc<str>]>),
     /// Replaces the sinks.
     #[doc(hidden)]

@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from bridges.brokers import STATE, bridge, report, rule
+from bridges.operator import await_fact
 from bridges.testbed import until
 from harness import V5, Deadline, certificates, wire
 from harness.broker import binary
@@ -68,6 +69,10 @@ def test_the_session_of_a_forgotten_bridge_is_named_and_closed_to_clients(bed):
     stranger.send(wire.connect(V5, "$bridge:hub"))
     assert stranger.expect(CONNACK).reason == 0x85
     stranger.close()
+    bed.client(site).publish("t", qos=1)
+    [note] = await_fact(lambda: Api(site).get("/api/v1/causes")["items"], "the queue has a note")
+    assert note["cause"] == "bridge-removed"
+    assert "$bridge:hub" in note["text"]
 
 
 def test_both_brokers_have_the_state(bed, kind, version):

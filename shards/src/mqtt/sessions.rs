@@ -124,6 +124,8 @@ pub(crate) struct Sessions {
     swept: usize,
     /// The local sessions of bridges.
     bridges: Vec<SessionSlot>,
+    /// The client ids of the bridges and sinks that the node runs; `None` until they have started.
+    configured_bridges: Option<Arc<[Arc<str>]>>,
 }
 
 impl Sessions {
@@ -137,6 +139,7 @@ impl Sessions {
             hasher: NameHasher::new(hash_seed),
             swept: 0,
             bridges: Vec::new(),
+            configured_bridges: None,
         }
     }
 
@@ -263,10 +266,17 @@ impl Sessions {
         slot.used && slot.begun <= begun
     }
 
-    pub(crate) fn bridge_ids(&self) -> impl Iterator<Item = &str> {
-        self.bridges
-            .iter()
-            .map(|slot| self[*slot].session.client_id())
+    /// Returns whether they are set for the first time.
+    pub(crate) fn set_configured_bridges(&mut self, client_ids: Arc<[Arc<str>]>) -> bool {
+        self.configured_bridges.replace(client_ids).is_none()
+    }
+
+    /// The sessions of the bridges and sinks that the settings no longer have.
+    pub(crate) fn removed_bridges(&self) -> impl Iterator<Item = SessionSlot> {
+        self.bridges.iter().copied().filter(|slot| {
+            let (id, known) = (self[*slot].session.client_id(), &self.configured_bridges);
+            (known.as_ref()).is_some_and(|known| known.iter().all(|each| **each != *id))
+        })
     }
 
     pub(crate) fn count(&self) -> usize {

@@ -345,6 +345,9 @@ causes! {
     OfflineQueues "offline-queues", Waiting, Once,
         "the sessions are offline, and may be abandoned, as when a device takes a new client id at each start",
         "give each device a fixed id, and end the sessions that will not return with corqtt ctl sessions prune --offline-for 7d";
+    BridgeRemoved "bridge-removed", Waiting, Once,
+        "the session is of a bridge or sink that the settings no longer have",
+        "add it again, or drop its queue with corqtt ctl kick CLIENT --end-session";
     SocketFull "socket-full", Clients, Once,
         "the subscriber reads slowly or not at all, and its socket is full",
         "check whether its message handler hangs, and its network";

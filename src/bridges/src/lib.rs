@@ -132,15 +132,16 @@ impl MqttBridges {
 
     /// Waits until the bridges collect messages, so that the first ones after the start are forwarded too.
     pub fn await_subscriptions(&self) {
-        let all = self.all();
-        let client_ids: Arc<[_]> = all
-            .iter()
-            .map(|bridge| bridge.report.borrow().session.as_str().into())
-            .collect();
+        self.send_configured();
+        self.settle(&self.all());
+    }
+
+    fn send_configured(&self) {
+        let by_id = lock(&self.by_id);
+        let client_ids: Arc<[_]> = by_id.keys().cloned().collect();
         for shard in &self.host.probes {
             shard.push(Probe::Bridge(BridgeRequest::Configured(client_ids.clone())));
         }
-        self.settle(&all);
     }
 
     /// Adds, changes and removes bridges and sinks. `None`: there neither were nor are any.
@@ -167,6 +168,7 @@ impl MqttBridges {
         }
         match self.apply(wanted) {
             Ok(ordered) => {
+                self.send_configured();
                 self.settle(&ordered);
                 (!ordered.is_empty()).then(|| Outcome::taken_over("bridges", "broker"))
             }

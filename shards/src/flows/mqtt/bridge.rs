@@ -67,11 +67,12 @@ impl Shard {
             BridgeRequest::Sinks(sinks) => self.set_sinks(&sinks),
             BridgeRequest::ExpectReplays(client_id) => self.expect_replays(&client_id),
             BridgeRequest::Configured(client_ids) => {
-                for client in self
-                    .sessions
-                    .bridge_ids()
-                    .filter(|id| client_ids.iter().all(|known| **known != **id))
-                {
+                // after a reload, a removed bridge is about to end its session
+                if !self.sessions.set_configured_bridges(client_ids) {
+                    return;
+                }
+                for session in self.sessions.removed_bridges() {
+                    let client = self.sessions[session].session.client_id();
                     if client.starts_with(sinks::ID_PREFIX) {
                         log::warn!(client = client; "the session of a sink that is not in sinks still has its queue; add the sink again, or end the session in the dashboard");
                     } else {
