@@ -2,7 +2,7 @@
 """What an operator's event may cost. Each allowance quotes the words of docs/delivery-guarantees.md that it rests on."""
 
 from differential.event_generator import WILL_ROW_MAX
-from differential.scenario import Connect, Crash, Drop, Restart
+from differential.scenario import Connect, Crash, Drop
 
 # Seconds by which a later connection may precede the end of the will's. A crash counts from the node's last sign of life.
 LEAD_AT_A_STOP, LEAD_AT_A_CRASH = 2, 40 + 2
@@ -115,14 +115,6 @@ def stays_with_an_offline_member(claim, event):
     return is_one_away and any(not any(session.online for session, _ in members) for members in groups_during(claim, event))
 
 
-@rests_on("A larger will stays on the client's node and behaves as on a single broker")
-def is_its_own_large_will_at_sigterm(claim, event):
-    """docs/reference/process.md: a client does not get its own will at a graceful shutdown."""
-    will = claim.origin
-    is_stopped = event.has_caused(will) and isinstance(event.comparison.steps[will.step].operator, Restart)
-    return is_stopped and will.messages.size > WILL_ROW_MAX and will.client in claim.members
-
-
 # Other differences.
 
 
@@ -149,7 +141,7 @@ UNPUBLISHED_WILLS = (
     yields_to_a_later_connection,
     is_large_and_dies_with_its_node,
 )
-LOST_MESSAGES = (is_qos_0_or_for_a_clean_session, stays_with_an_offline_member, is_its_own_large_will_at_sigterm)
+LOST_MESSAGES = (is_qos_0_or_for_a_clean_session, stays_with_an_offline_member)
 
 
 def may_stay_unpublished(origin, event):

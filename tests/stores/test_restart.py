@@ -258,6 +258,8 @@ def test_sigterm_keeps_everything(kept):
     client, _ = kept.wire(V311, name, **persistent(V311))
     client.subscribe(topic, 1)
     client.close()
+    testator, _ = kept.wire(V311, "testator", will=will_of(V311, "wills", b"gone"), will_qos=1, **persistent(V311))
+    testator.subscribe("wills", 1)
     publisher, _ = kept.wire(V311)
     publisher.send(publish(V311, topic, b"x", qos=1, pid=1))
     assert publisher.expect(PUBACK).pid == 1
@@ -266,6 +268,8 @@ def test_sigterm_keeps_everything(kept):
     client, connack = kept.wire(V311, name, **persistent(V311))
     assert connack.resumed
     assert client.expect_message().payload == b"x"
+    own_will = kept.wire(V311, "testator", **persistent(V311))[0].expect_message()
+    assert (own_will.payload, own_will.dup) == (b"gone", False), "it was not sent on the connection that it ends"
 
 
 def test_the_drain_timeout_loses_nothing_that_was_acknowledged(spawn, tmp_path):

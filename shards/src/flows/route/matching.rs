@@ -156,15 +156,30 @@ impl Shard {
             self.router.matches(message, publisher, matches);
         }
         if let Some(will) = will {
-            matches
-                .hits
-                .retain(|hit| !will.is_known && Some(hit.client) != will.skipped);
+            matches.hits.retain(|hit| {
+                !will.is_known
+                    && (Some(hit.client) != will.skipped
+                        || self
+                            .queues_own_will(SessionSlot::of(hit.client), hit.qos.min(message.qos)))
+            });
             if will.is_known {
                 matches.keep_streams(!self.config.local_shards());
             }
         }
         self.budget
             .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
+    }
+
+    /// Whether a session whose client is [past its will](NamedWill::skipped) takes that will at `qos`. If so, the will and all
+    /// later messages stay in the queue for the next connection.
+    #[cold]
+    fn queues_own_will(&mut self, session: SessionSlot, qos: QoS) -> bool {
+        let state = &mut self.sessions[session].session;
+        let is_stored = qos > QoS::AtMostOnce && state.is_durable();
+        if is_stored {
+            state.set_receive_maximum(0);
+        }
+        is_stored
     }
 
     /// Makes room in the outboxes that the message needs. False: the message has to be refused.
