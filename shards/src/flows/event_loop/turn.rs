@@ -168,7 +168,12 @@ impl Shard {
 
     /// Runs `part` with at least `least` units of work, whatever the earlier parts of the turn have spent.
     pub(crate) fn with_work(&mut self, least: i64, part: impl FnOnce(&mut Self)) {
-        let given = (least - self.budget.left()).max(0);
+        self.with_exact_work(least.max(self.budget.left()), part);
+    }
+
+    /// Runs `part` with `work` units of work. What it spends counts against the turn.
+    pub(crate) fn with_exact_work(&mut self, work: i64, part: impl FnOnce(&mut Self)) {
+        let given = work - self.budget.left();
         self.budget.lend(given);
         part(self);
         self.budget.spend(given);

@@ -27,21 +27,14 @@ const GROUP_WORK: i64 = 8;
 const LEAD_WORK: i64 = 1024;
 
 impl Shard {
+    /// Gives the groups about as much work as the turn's input has had. With less, a saturated shard would only add to its
+    /// backlogs. With more, its turns would be long.
     #[inline]
     pub(crate) fn continue_groups(&mut self) {
         if !self.groups.is_idle() {
-            self.serve_groups_in_step();
+            let work = (WORK_MAX - self.budget.left() + LEAD_WORK).min(WORK_MAX);
+            self.with_exact_work(work, Self::serve_groups);
         }
-    }
-
-    /// Gives the groups about as much work as the turn's input has had. With less, a saturated shard would only add to its
-    /// backlogs. With more, its turns would be long.
-    fn serve_groups_in_step(&mut self) {
-        let work = (WORK_MAX - self.budget.left() + LEAD_WORK).min(WORK_MAX);
-        let lent = work - self.budget.left();
-        self.budget.lend(lent);
-        self.serve_groups();
-        self.budget.spend(lent);
     }
 
     fn serve_groups(&mut self) {
