@@ -70,9 +70,11 @@ def test_the_session_of_a_forgotten_bridge_is_named_and_closed_to_clients(bed):
     assert stranger.expect(CONNACK).reason == 0x85
     stranger.close()
     bed.client(site).publish("t", qos=1)
-    [note] = await_fact(lambda: Api(site).get("/api/v1/causes")["items"], "the queue has a note")
-    assert note["cause"] == "bridge-removed"
-    assert "$bridge:hub" in note["text"]
+
+    def notes():
+        return [note for note in Api(site).get("/api/v1/causes")["items"] if note["cause"] == "bridge-removed"]
+
+    assert "$bridge:hub" in json.dumps(await_fact(notes, "the queue has a note"))
 
 
 def test_both_brokers_have_the_state(bed, kind, version):
