@@ -108,13 +108,6 @@ def is_qos_0_or_for_a_clean_session(claim, event):
     return not is_protected(claim.session, own_filters(claim))
 
 
-@rests_on("Messages that are queued while all members are offline stay with the member that has them")
-def stays_with_an_offline_member(claim, event):
-    at_the_end = event.comparison.sessions_after[event.last].values()
-    is_one_away = any(not session.online and not session.filters.keys().isdisjoint(claim.groups) for session in at_the_end)
-    return is_one_away and any(not any(session.online for session, _ in members) for members in groups_during(claim, event))
-
-
 # Other differences.
 
 
@@ -141,7 +134,7 @@ UNPUBLISHED_WILLS = (
     yields_to_a_later_connection,
     is_large_and_dies_with_its_node,
 )
-LOST_MESSAGES = (is_qos_0_or_for_a_clean_session, stays_with_an_offline_member)
+LOST_MESSAGES = (is_qos_0_or_for_a_clean_session,)
 
 
 def may_stay_unpublished(origin, event):
