@@ -2,7 +2,7 @@
 """What an operator's event may cost. Each allowance quotes the words of docs/delivery-guarantees.md that it rests on."""
 
 from differential.event_generator import WILL_ROW_MAX
-from differential.scenario import Connect, Crash, Drop, Restart
+from differential.scenario import Connect, Crash, Drop
 
 # Seconds by which a later connection may precede the end of the will's. A crash counts from the node's last sign of life.
 LEAD_AT_A_STOP, LEAD_AT_A_CRASH = 2, 40 + 2
@@ -108,21 +108,6 @@ def is_qos_0_or_for_a_clean_session(claim, event):
     return not is_protected(claim.session, own_filters(claim))
 
 
-@rests_on("Messages that are queued while all members are offline stay with the member that has them")
-def stays_with_an_offline_member(claim, event):
-    at_the_end = event.comparison.sessions_after[event.last].values()
-    is_one_away = any(not session.online and not session.filters.keys().isdisjoint(claim.groups) for session in at_the_end)
-    return is_one_away and any(not any(session.online for session, _ in members) for members in groups_during(claim, event))
-
-
-@rests_on("A larger will stays on the client's node and behaves as on a single broker")
-def is_its_own_large_will_at_sigterm(claim, event):
-    """docs/reference/process.md: a client does not get its own will at a graceful shutdown."""
-    will = claim.origin
-    is_stopped = event.has_caused(will) and isinstance(event.comparison.steps[will.step].operator, Restart)
-    return is_stopped and will.messages.size > WILL_ROW_MAX and will.client in claim.members
-
-
 # Other differences.
 
 
@@ -149,7 +134,7 @@ UNPUBLISHED_WILLS = (
     yields_to_a_later_connection,
     is_large_and_dies_with_its_node,
 )
-LOST_MESSAGES = (is_qos_0_or_for_a_clean_session, stays_with_an_offline_member, is_its_own_large_will_at_sigterm)
+LOST_MESSAGES = (is_qos_0_or_for_a_clean_session,)
 
 
 def may_stay_unpublished(origin, event):

@@ -27,21 +27,14 @@ const GROUP_WORK: i64 = 8;
 const LEAD_WORK: i64 = 1024;
 
 impl Shard {
+    /// Gives the groups about as much work as the turn's input has had. With less, a saturated shard would only add to its
+    /// backlogs. With more, its turns would be long.
     #[inline]
     pub(crate) fn continue_groups(&mut self) {
         if !self.groups.is_idle() {
-            self.serve_groups_in_step();
+            let work = (WORK_MAX - self.budget.left() + LEAD_WORK).min(WORK_MAX);
+            self.with_exact_work(work, Self::serve_groups);
         }
-    }
-
-    /// Gives the groups about as much work as the turn's input has had. With less, a saturated shard would only add to its
-    /// backlogs. With more, its turns would be long.
-    fn serve_groups_in_step(&mut self) {
-        let work = (WORK_MAX - self.budget.left() + LEAD_WORK).min(WORK_MAX);
-        let lent = work - self.budget.left();
-        self.budget.lend(lent);
-        self.serve_groups();
-        self.budget.spend(lent);
     }
 
     fn serve_groups(&mut self) {
@@ -96,6 +89,21 @@ impl Shard {
         self.groups.declare(filters.collect(), changes);
     }
 
+    /// Begins a new tenant's declared group without waiting for the sweep. Returns whether its segment is yet to be known here.
+    pub(crate) fn awaits_declared(&mut self, filter: &str) -> bool {
+        self.declare_groups();
+        let view = self.router.topics().group(filter);
+        self.groups.is_declared(filter)
+            && self.may_keep_declared()
+            && !view.is_some_and(GroupView::is_persistent)
+    }
+
+    fn may_keep_declared(&self) -> bool {
+        self.fence.is_current()
+            && !self.lifecycle.is_draining()
+            && !self.cluster.redirects().is_leaving()
+    }
+
     /// Whether this is the shard on which this node keeps a segment for a declared group.
     fn keeps_declared(&self, filter: &str) -> bool {
         self.groups.is_declared(filter) && self.home_shard_of(filter) == self.me
@@ -131,9 +139,7 @@ impl Shard {
             false => self.dispatch_freely(&mut group),
         };
         let is_keeper = self.keeps_declared(&group.filter);
-        let may_keep = self.fence.is_current()
-            && !self.lifecycle.is_draining()
-            && !self.cluster.redirects().is_leaving();
+        let may_keep = self.may_keep_declared();
         let may_be_memberless = self.end_if_memberless(&mut group);
         let tend_ms = self.tend_segments(&mut group, is_keeper && may_keep);
         let report_ms = self.send_reports(&mut group, pass);
