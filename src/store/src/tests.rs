@@ -1344,6 +1344,8 @@ struct EngineState {
     is_broken: bool,
     is_unreachable: bool,
     fails_reclaim: bool,
+    /// The next call of `reclaim_space` takes it away.
+    has_garbage: bool,
     is_closed: bool,
     used_bytes: u64,
     /// Calls of `probe_space` and of `used_bytes`.
@@ -1492,8 +1494,13 @@ impl Engine for FakeEngine {
         state.used_bytes
     }
 
+    fn has_garbage(&self) -> bool {
+        self.0.0.lock().expect("no panic").has_garbage
+    }
+
     fn reclaim_space(&mut self) -> engine::Result<()> {
         let mut state = self.0.0.lock().expect("no panic");
+        state.has_garbage = false;
         if std::mem::take(&mut state.fails_reclaim) {
             state.is_closed = true;
             return Err(EngineError::Full("full".to_owned()));
@@ -1982,12 +1989,13 @@ fn a_store_above_its_limit_goes_on_and_says_when_there_is_room() {
         writer.expect(shard, &[Answer::Full(true)]);
     }
     let mut asked = 0;
-    writer
+    writer.engine.with_state(|state| {
+        (state.used_bytes, state.has_garbage, asked) = (951, true, state.size_queries);
+    });
+    let has_garbage = writer
         .engine
-        .with_state(|state| (state.used_bytes, asked) = (951, state.size_queries));
-    writer
-        .engine
-        .wait_for(|state| (state.size_queries > asked + 1).then_some(()));
+        .wait_for(|state| (state.size_queries > asked + 1).then_some(state.has_garbage));
+    assert!(!has_garbage, "one check has reclaimed it");
     writer.expect_nothing();
     writer.engine.with_state(|state| state.used_bytes = 949);
     writer.expect(3, &[Answer::Full(false)]);

@@ -10,6 +10,7 @@ use crate::engine::{EngineError, Result};
 /// How often the size of a changing store is measured. Writes that may reach `store-bytes` cause an earlier check.
 pub(super) const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// While a store counts as full by `store-bytes`, it is asked to reclaim space once per this many size checks.
+/// An engine that has garbage is asked at each check, because it needs many steps.
 const CHECKS_PER_RECLAIM: u32 = 5;
 /// A store that has reached `store-bytes` counts as full until it is below this percentage of the limit.
 const ROOM_PERCENT: u64 = 95;
@@ -66,7 +67,7 @@ impl Writer {
             }
             Some(checks) => {
                 *checks += 1;
-                if checks.is_multiple_of(CHECKS_PER_RECLAIM) {
+                if checks.is_multiple_of(CHECKS_PER_RECLAIM) || self.engine.has_garbage() {
                     self.reclaim_space()?;
                 }
             }
