@@ -445,6 +445,24 @@ for _, key in ipairs(redis.call('KEYS', 'old:*')) do redis.call('COPY', key, str
 ";
 
 #[test]
+fn a_reader_replaces_a_connection_that_redis_has_closed() {
+    let server = Arc::new(Server::start());
+    let mut reader = server.open("node").reader().expect("a reader");
+    reader.ready().expect("it is there");
+    let client = ::redis::Client::open(format!("redis://{}", server.address));
+    let mut link = client
+        .and_then(|client| client.get_connection())
+        .expect("it is there");
+    let mut kill = ::redis::cmd("CLIENT");
+    let closed: u64 = kill
+        .arg(&["KILL", "TYPE", "normal"])
+        .query(&mut link)
+        .expect("it answers");
+    assert!(closed > 0);
+    reader.ready().expect("it connects again");
+}
+
+#[test]
 fn redis_is_given_again_what_it_had_answered_and_lost() {
     let server = Arc::new(Server::start());
     let mut engine = server.open("node");

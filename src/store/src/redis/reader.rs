@@ -16,14 +16,11 @@ pub(super) struct RedisReader {
     pub(super) confirmed: Confirmed,
 }
 
-impl Reader for RedisReader {
-    /// Also fails while this connection's server lacks confirmed commits, as around a failover. A page would then lack
+impl RedisReader {
+    /// Fails while this connection's server lacks confirmed commits, as around a failover. A page would then lack
     /// messages that the writer is about to send again.
-    fn ready(&mut self) -> Result<()> {
+    fn check_position(&self) -> Result<()> {
         let confirmed = *lock(&self.confirmed);
-        if !self.redis.connection.is_connected() {
-            self.redis.connection.connect()?;
-        }
         let (epoch, commit) = self.redis.position()?;
         if epoch == confirmed.0 && commit >= confirmed.1 {
             return Ok(());
@@ -31,6 +28,18 @@ impl Reader for RedisReader {
         self.redis.connection.disconnect();
         let text = format!("{} lacks this node's last commits", self.redis.place);
         Err(EngineError::Unreachable(text))
+    }
+}
+
+impl Reader for RedisReader {
+    fn ready(&mut self) -> Result<()> {
+        let checked = self.check_position();
+        if self.redis.connection.is_connected() {
+            return checked;
+        }
+        // a failover, or Redis's `timeout`, may have ended the connection long before this read
+        self.redis.connection.connect()?;
+        self.check_position()
     }
 }
 
