@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corqtt_settings::SentinelSettings;
 use redis::{AsyncConnectionConfig, Cmd, Connection, cmd};
@@ -52,19 +52,44 @@ impl Connector {
     }
 
     /// Whether Sentinel has replaced `master`, or is replacing it. Asks every Sentinel, because at first only the one
-    /// that leads a failover knows of it. Sentinels that do not answer are left out.
-    pub fn is_failing_over(&self, master: &Server) -> bool {
-        let sentinels = self.sentinels();
-        let answers = sentinels.iter().map(Sentinel::configuration);
-        let configurations: Vec<_> = answers.filter_map(Result::ok).collect();
-        let has_begun = configurations
-            .iter()
-            .any(|configuration| configuration.failing_over.as_ref() == Some(master));
+    /// that leads a failover knows of it. Sentinels that do not answer in time are left out.
+    pub fn is_failing_over(&self, master: &Server) -> Result<bool, Error> {
+        let (answers, deadline) = (self.ask_each_sentinel()?, Instant::now() + TIMEOUT);
+        let mut configurations = Vec::new();
+        while let Ok(configuration) =
+            answers.recv_timeout(deadline.saturating_duration_since(Instant::now()))
+        {
+            if configuration.failing_over.as_ref() == Some(master) {
+                return Ok(true);
+            }
+            configurations.push(configuration);
+        }
         // Sentinels of one epoch mean the same server, even if they spell its address differently
         let newest = configurations
             .iter()
             .max_by_key(|configuration| (configuration.epoch, configuration.master == *master));
-        has_begun || newest.is_some_and(|configuration| configuration.master != *master)
+        Ok(newest.is_some_and(|configuration| configuration.master != *master))
+    }
+
+    /// Asks on a thread for each Sentinel, so that a silent one does not delay the answers of the others.
+    fn ask_each_sentinel(&self) -> Result<Receiver<Configuration>, Error> {
+        let count = self.sentinels().len();
+        let (answer, answers) = mpsc::sync_channel(count);
+        for at in 0..count {
+            let (connector, answer) = (self.clone(), answer.clone());
+            let ask = move || {
+                if let Ok(configuration) = connector.sentinels()[at].configuration() {
+                    let _ = answer.send(configuration);
+                }
+            };
+            corqtt_port::threads::spawn("store-sentinel", ask).map_err(|error| {
+                Error::new(
+                    Cause::Busy,
+                    format!("cannot start a thread to ask a Sentinel: {error}"),
+                )
+            })?;
+        }
+        Ok(answers)
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) struct MasterConnection {
     watch: Option<MasterWatch>,
     /// Sentinel's new master, to be tried first.
     announced: Option<Server>,
-    /// The master's replicas when Sentinel last confirmed it; `None` on a new connection.
+    /// The master's replicas at the last [`Self::confirm_master`]; `None` on a new connection.
     confirmed_replicas: Option<Vec<Server>>,
     /// `EVALSHA` or `SCRIPT` is denied, so scripts are sent whole.
     sends_source: Cell<bool>,
@@ -244,7 +244,7 @@ impl MasterConnection {
     /// Disconnects and fails if Sentinel has promoted a replica, which then lacks what was written since.
     ///
     /// After a planned failover the other replicas go on confirming the old master's writes. But the promoted one has
-    /// left that master, so the Sentinels need to be asked only when its replicas change.
+    /// left that master, so the Sentinels need to be asked only when a replica has left.
     pub(super) fn confirm_master(&mut self) -> Result<(), Error> {
         let (Some(_), Some(master)) = (&self.watch, &self.server) else {
             return Ok(());
@@ -257,13 +257,15 @@ impl MasterConnection {
             host: replica.ip,
             port: replica.port,
         });
-        let replicas = Some(replicas.collect());
-        if replicas != self.confirmed_replicas && self.connector.is_failing_over(master) {
+        let replicas: Vec<_> = replicas.collect();
+        let are_all_there = (self.confirmed_replicas.as_ref())
+            .is_some_and(|confirmed| confirmed.iter().all(|replica| replicas.contains(replica)));
+        if !are_all_there && self.connector.is_failing_over(master)? {
             self.disconnect();
             let text = format!("Sentinel is replacing the master {master}");
             return Err(Error::new(Cause::Replica, text));
         }
-        self.confirmed_replicas = replicas;
+        self.confirmed_replicas = Some(replicas);
         Ok(())
     }
 
