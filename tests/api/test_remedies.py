@@ -94,6 +94,7 @@ def test_a_publish_names_the_fields_that_it_ignored(api):
     assert "ignored_fields" not in publish(api, "a", "on")
     answer = api.post(f"{MQTT}/message", {"topic_name": "a", "paylaod": "on", "properties": {"expiry": 5}})
     assert (answer["payload"], answer["ignored_fields"]) == ("", ["paylaod", "properties.expiry"])
+    assert "topic_name" in api.request("POST", f"{MQTT}/message", {"topic": "a"}).json["detail"]
 
 
 def test_a_misspelt_payload_deletes_no_retained_value(api):
@@ -107,6 +108,7 @@ def test_a_misspelt_payload_deletes_no_retained_value(api):
         send(payload="on").expect(200)
         refusal = send(paylaod="off")
         assert refusal.status == 400 and '"paylaod"' in refusal.json["detail"]
+        send(properties={"payload": "off"}).expect(400)
         assert is_kept()
         send(**deletion).expect(200)
         assert not is_kept()

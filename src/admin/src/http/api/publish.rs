@@ -86,12 +86,7 @@ pub(super) async fn publish(
 ) -> Answer<Published> {
     publish::publish(&sources, publication.message(&sources.scope)?).await?;
     publication.payload.get_or_insert_default();
-    let nested = publication
-        .properties
-        .iter()
-        .flat_map(|block| block.unknown.keys())
-        .map(|name| format!("properties.{name}"));
-    let ignored_fields = publication.unknown.keys().cloned().chain(nested).collect();
+    let ignored_fields = publication.unknown_fields().collect();
     Ok(Json(Published {
         publication,
         ignored_fields,
@@ -99,12 +94,27 @@ pub(super) async fn publish(
 }
 
 impl Publication {
+    fn unknown_fields(&self) -> impl Iterator<Item = String> {
+        let nested = self
+            .properties
+            .iter()
+            .flat_map(|block| block.unknown.keys())
+            .map(|name| format!("properties.{name}"));
+        self.unknown.keys().cloned().chain(nested)
+    }
+
     fn message(&self, scope: &Scope) -> Result<Message, Failure> {
+        if self.topic_name.is_empty() {
+            return Err(Failure::bad_request(
+                "the topic is not valid: topic_name is missing or empty",
+            ));
+        }
         check_topic(&self.topic_name)?;
         let qos =
             QoS::from_bits(self.qos).ok_or_else(|| Failure::bad_request("qos is 0, 1 or 2"))?;
         // the unknown field may be a misspelt `payload`
-        if let (true, None, Some(name)) = (self.retain, &self.payload, self.unknown.keys().next()) {
+        if let (true, None, Some(name)) = (self.retain, &self.payload, self.unknown_fields().next())
+        {
             return Err(Failure::bad_request(format!(
                 "the field {name:?} is unknown, and a retained message without payload would delete the topic's value; correct the field, or set payload to \"\" to delete"
             )));
