@@ -321,8 +321,8 @@ causes! {
         "the backlog to another shard or node was full",
         "check the nodes with corqtt ctl nodes, and find the busiest publishers with corqtt ctl top";
     ReadDenied "read-denied", Discards, Once,
-        "denied by its access rules",
-        "narrow the subscriber's filter, or let it read the topic with corqtt ctl users acl";
+        "denied by its access rules, or published in a tenant that has been deleted",
+        "unless a tenant was deleted, narrow the subscriber's filter, or let it read the topic with corqtt ctl users acl";
     Expired "expired", Discards, Once,
         "expired before it could be sent",
         "bring the subscriber back sooner, or raise the Message Expiry Interval or maximum-message-expiry-interval";
