@@ -249,6 +249,19 @@ def test_a_failover_under_load_loses_nothing_acknowledged(own, start, way):
     assert drain(start(replicas=1, **keys), name, len(acknowledged) + 1) == [*acknowledged, b"last"]
 
 
+@pytest.mark.full
+def test_a_start_waits_for_the_end_of_a_planned_failover(own, start):
+    master, replica = own(Redis()), own(Redis())
+    follow(replica, master)
+    sentinel = own(Sentinel(master))
+    sentinel.await_replica()
+    until("a failover begins", lambda: sentinel.command("SENTINEL", "FAILOVER", "main") == b"+OK\r\n")
+    until("the replica is promoted", lambda: b"connected_slaves:0" in master.command("INFO", "replication"))
+    start(sentinel={"master-name": "main", "addrs": [sentinel.address]})
+    assert b":writer" not in master.command("KEYS", "*")
+    assert b":writer" in replica.command("KEYS", "*")
+
+
 def test_the_auth_source_reads_from_every_node_of_a_redis_cluster(own, spawn, tmp_path):
     users, rules = own(ClusterNode()), own(ClusterNode())
     users.command("CLUSTER", "ADDSLOTSRANGE", "0", "16383")

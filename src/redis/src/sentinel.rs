@@ -36,6 +36,10 @@ pub struct Sentinel<'a> {
 }
 
 impl Connector {
+    pub const fn has_sentinel(&self) -> bool {
+        self.sentinel.is_some()
+    }
+
     /// The Sentinels in the order of the settings; none without Sentinel.
     pub fn sentinels(&self) -> Vec<Sentinel<'_>> {
         let Some(settings) = &self.sentinel else {

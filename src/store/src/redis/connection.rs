@@ -215,7 +215,7 @@ impl MasterConnection {
     /// Begins to follow Sentinel, if the deployment has one.
     pub(super) fn watch_master(&mut self) {
         if let Some(master) = self.server.clone()
-            && !self.connector.sentinels().is_empty()
+            && self.connector.has_sentinel()
         {
             match MasterWatch::start(self.connector.clone(), master) {
                 Ok(watch) => self.watch = Some(watch),
@@ -246,7 +246,7 @@ impl MasterConnection {
     /// After a planned failover the other replicas go on confirming the old master's writes. But the promoted one has
     /// left that master, so the Sentinels need to be asked only when a replica has left.
     pub(super) fn confirm_master(&mut self) -> Result<(), Error> {
-        let (Some(_), Some(master)) = (&self.watch, &self.server) else {
+        let (true, Some(master)) = (self.connector.has_sentinel(), &self.server) else {
             return Ok(());
         };
         let replicas = match self.optional(|connection| cmd("ROLE").query(connection))? {

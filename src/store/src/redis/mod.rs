@@ -181,7 +181,16 @@ impl Redis {
         log::info!(place = redis.place; "connecting to redis service");
         let mut deadline = Instant::now() + START_PATIENCE;
         let mut reported = None;
-        while let Err(error) = redis.connection.connect() {
+        let connect = |connection: &mut MasterConnection| {
+            connection.connect()?;
+            // an epoch that began on a replaced master would be lost with it
+            if writes {
+                connection.confirm_master()
+            } else {
+                Ok(())
+            }
+        };
+        while let Err(error) = connect(&mut redis.connection) {
             match error.cause {
                 Cause::Loading => deadline = Instant::now() + START_PATIENCE,
                 Cause::Replica | Cause::Busy | Cause::Ask(_) if Instant::now() < deadline => {}
