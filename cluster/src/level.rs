@@ -62,6 +62,9 @@ impl ProtocolLevel {
     /// A node selects the dead letters of one tenant among those of a source that serves all.
     #[doc(hidden)]
     pub const TENANT_LETTERS: Self = Self(9);
+    /// The leader makes all changes of a tenant.
+    #[doc(hidden)]
+    pub const TENANT_CHANGES: Self = Self(9);
     /// Shared groups have backlogs: shards exchange reports, and transfer messages.
     pub(crate) const GROUP_BACKLOGS: Self = Self(9);
     /// The highest level that this release speaks.

@@ -2,6 +2,7 @@
 """What operators do with tenants, through the API and `ctl`."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -31,6 +32,17 @@ def test_a_change_keeps_what_it_does_not_name_and_a_wrong_one_changes_nothing(no
     api.request("GET", "/api/v1/mqtt/clients", tenant="").expect(400)
     assert [each["name"] for each in api.get("/api/v1/tenants")["items"]] == ["acme", "bolt", "new"]
     assert (api.get("/api/v1/mqtt/blacklist"), api.get("/api/v1/bans")["total"]) == ([], 0)
+
+
+@pytest.mark.full
+def test_three_nodes_that_create_one_tenant_at_once_lose_no_change(start_cluster):
+    nodes, quotas = start_cluster().nodes, ("connections", "sessions", "subscriptions")
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        for name in (f"new-{number}" for number in range(10)):
+            for change in [pool.submit(put, node, name, **{quota: 7}) for node, quota in zip(nodes, quotas, strict=True)]:
+                change.result()
+            found = put(nodes[0], name)["quotas"]
+            assert [found[quota] for quota in quotas] == [7, 7, 7]
 
 
 @pytest.mark.parametrize("is_cluster", [False, pytest.param(True, marks=pytest.mark.full)])

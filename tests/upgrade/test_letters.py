@@ -46,8 +46,12 @@ def test_a_tenant_is_selected_only_once_the_last_node_is_upgraded(previous, tmp_
         api, query = Site(cluster.nodes[others[0]]).api, {"source": "sink/readings", "node": holder, "tenant": "acme"}
         refused = api.request("DELETE", f"{LETTERS}/messages", **query)
         assert (refused.status, b"upgrade all nodes" in refused.body) == (409, True)
+        for node in cluster.nodes:
+            Site(node).api.put("/api/v1/tenants/acme", {"quotas": {"sessions": 100}})
         upgrade(cluster, last)
         await_new_level(cluster)
+        for node in cluster.nodes:
+            assert Site(node).api.put("/api/v1/tenants/acme", {})["quotas"]["sessions"] == 100
         (row,) = api.get(LETTERS, tenant="acme")
         assert api.delete(f"{LETTERS}/messages", **query | {"node": row["node"]}) == {"deleted": 1}
         assert [[row["count"] for row in api.get(LETTERS, tenant=name)] for name in TENANTS[1:]] == [[], [1]]

@@ -235,4 +235,5 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &statistics::ONLINE,
     &statistics::OVERALL,
     &system::SYSTEM,
+    &tenants::CHANGE_TENANT,
 ];

@@ -10,7 +10,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use corqtt_cluster::ProtocolLevel;
+use corqtt_cluster::{NodeRow, Proposer, ProtocolLevel};
 use corqtt_codec::namespace;
 use corqtt_platform::random;
 use corqtt_port::inspect::Search;
@@ -30,6 +30,7 @@ use super::local::tenants::{ByQuota, CONFIRM_TENANT, USAGE, Usage};
 use super::local::totals::{self, TENANT_TOTALS};
 use super::paging::{Found, Page, Paging};
 use super::peers::{Unanswered, list_headers};
+use super::request::NodeRequest;
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::{Params, PathParts, parse_body};
 use crate::http::scoped::{check_name, no_tenant};
@@ -42,6 +43,12 @@ const DELETED_MAX: usize = 10_000;
 /// Leaves room for the sums of all nodes, and is exact in JavaScript.
 const QUOTA_MAX: u64 = 1 << 53;
 const FORGOTTEN: &str = "with storage-way memory, a restart forgets this tenant and locks its users out; set storage-way to fjall";
+
+/// Creates or changes the tenant with this name.
+pub(super) const CHANGE_TENANT: NodeRequest<(String, TenantChange), Changed> =
+    NodeRequest::slow("ChangeTenant", |sources, (name, change)| {
+        Box::pin(change_here(sources, name, change))
+    });
 
 /// By `connections`, `sessions`, `subscriptions`, `queued_bytes`, `retained_bytes`, `messages_per_second` and `bytes_per_second`.
 type Amounts = BTreeMap<String, u64>;
@@ -234,9 +241,9 @@ pub(super) async fn one(
 }
 
 /// What is not named stays as it is. Unknown fields are refused, because a misspelt quota would limit nothing.
-#[derive(Debug, Default, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-struct TenantChange {
+pub(super) struct TenantChange {
     /// `active` or `suspended`.
     state: Option<String>,
     /// By the quota's name; 0 or `null` removes the limit.
@@ -260,6 +267,14 @@ impl TenantChange {
     }
 }
 
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Changed {
+    /// The tenant's new record.
+    entry: String,
+    is_new: bool,
+    missing_nodes: Vec<String>,
+}
+
 /// Creates or changes a tenant on all nodes. The clients of a suspended tenant are disconnected, and its data stays.
 #[utoipa::path(put, path = "/api/v1/tenants/{name}", tag = "tenants", params(("name" = String, Path)), request_body = TenantChange, responses((status = OK, body = OneTenant)))]
 pub(super) async fn put(
@@ -272,10 +287,61 @@ pub(super) async fn put(
     } else {
         parse_body(&body)?
     };
-    let stored = Stored::lock(&sources, &name).await?;
+    check_name(&name)?;
+    let request = (name, change);
+    // two nodes that created one tenant at once would each begin a generation, and one of those would be deleted with its data
+    let by_leader = match other_leader(&sources).await? {
+        Some(leader) => CHANGE_TENANT.ask(&sources, &leader, &request).await.ok(),
+        None => None,
+    };
+    let changed = match by_leader {
+        Some(changed) => changed,
+        None => CHANGE_TENANT.ask_here(&sources, &request).await?,
+    };
+    let record = TenantRecord::of_entry(&changed.entry).ok_or_else(|| {
+        Failure::unavailable("the leader's answer cannot be read", "repeat the request")
+    })?;
+    let is_forgotten = changed.is_new
+        && sources.cluster.is_none()
+        && sources.settings.borrow()["storage-way"] == "memory";
+    if is_forgotten {
+        log::warn!(tenant = &*record.name; "{FORGOTTEN}");
+    }
+    Ok(Json(OneTenant {
+        tenant: Tenant::new(&record, None),
+        warnings: Vec::from_iter(is_forgotten.then_some(FORGOTTEN)),
+        missing_nodes: changed.missing_nodes,
+    }))
+}
+
+/// The leader, if that is another node and takes changes of tenants.
+async fn other_leader(sources: &Sources) -> Result<Option<NodeRow>, Failure> {
+    let takes_changes =
+        |cluster: &&Proposer| cluster.protocol_level() >= ProtocolLevel::TENANT_CHANGES;
+    let Some(cluster) = sources.cluster.as_ref().filter(takes_changes) else {
+        return Ok(None);
+    };
+    // a leader that has stalled is replaced sooner than a request to it would time out
+    cluster.catch_up().await.map_err(no_majority)?;
+    let status = cluster.status();
+    let leader = status.leader.filter(|leader| *leader != cluster.me());
+    let mut rows = status.members.into_iter().map(|member| member.row);
+    Ok(rows.find(|row| Some(row.node) == leader))
+}
+
+fn no_majority(error: impl ToString) -> Failure {
+    Failure::unavailable("no majority", error.to_string())
+}
+
+async fn change_here(
+    sources: &Arc<Sources>,
+    name: &str,
+    change: &TenantChange,
+) -> Result<Changed, Failure> {
+    let stored = Stored::lock(sources, name).await?;
     let mut record = match stored.live() {
         Some(record) => record.clone(),
-        None if table(&sources)?.count() >= TENANTS_MAX => {
+        None if table(sources)?.count() >= TENANTS_MAX => {
             return Err(Failure::conflict(format!(
                 "there are {TENANTS_MAX} tenants already; delete some first"
             )));
@@ -283,22 +349,15 @@ pub(super) async fn put(
         None => {
             let random = random::draw()
                 .map_err(|error| Failure::unavailable("the tenant has no id", error.to_string()))?;
-            TenantRecord::new(&name, stored.current(), wall_ms(), random)
+            TenantRecord::new(name, stored.current(), wall_ms(), random)
         }
     };
     change.apply(&mut record)?;
-    let tenant = Tenant::new(&record, None);
-    let is_forgotten = stored.live().is_none()
-        && sources.cluster.is_none()
-        && sources.settings.borrow()["storage-way"] == "memory";
-    if is_forgotten {
-        log::warn!(tenant = name; "{FORGOTTEN}");
-    }
-    Ok(Json(OneTenant {
-        tenant,
-        warnings: Vec::from_iter(is_forgotten.then_some(FORGOTTEN)),
-        missing_nodes: stored.replace(&sources, record).await?,
-    }))
+    Ok(Changed {
+        entry: record.entry(),
+        is_new: stored.live().is_none(),
+        missing_nodes: stored.replace(sources, record).await?,
+    })
 }
 
 /// Deletes a tenant. Its clients are disconnected, and its sessions and retained messages are freed in the background.
@@ -366,7 +425,7 @@ impl<'a> Stored<'a> {
                 "tenants need protocol level {level}; upgrade all nodes first"
             )));
         }
-        caught_up.map_err(|error| Failure::unavailable("no majority", error.to_string()))?;
+        caught_up.map_err(no_majority)?;
         let records = records::read(sources, &TenantRecord::prefix(name)).await?;
         Ok(Self { records, _lock })
     }
