@@ -3,7 +3,7 @@
 
 use maud::{Markup, html};
 
-use super::layout::{ACTIONS, Context, Page, error, search, select, submit, table, text};
+use super::layout::{ACTIONS, Context, Page, error, search, select, submit, table, text_field};
 
 /// What a trace can select. A ban has all but the last.
 const KINDS: [(&str, &str); 4] = [
@@ -127,7 +127,7 @@ pub(super) fn traces(context: &Context) -> Page {
             form id="start" class="panel inline" method="post" {
                 h2 { "Record packets and decisions, on all nodes" }
                 (select("Trace by", "kind", &KINDS))
-                (text("Value", "value", "sensor-17"))
+                (text_field("Value", "value", "sensor-17"))
                 (select("Duration", "seconds", &[("600", "10 minutes"), ("3600", "1 hour"), ("86400", "1 day")]))
                 (submit("Start trace"))
             }
@@ -159,7 +159,7 @@ pub(super) fn bans(context: &Context) -> Page {
             form id="ban" class="panel inline" method="post" {
                 h2 { "New ban" }
                 (select("Ban by", "kind", &KINDS[..3]))
-                (text("Value", "value", "sensor-17"))
+                (text_field("Value", "value", "sensor-17"))
                 (submit("Add ban"))
             }
         }
@@ -187,7 +187,7 @@ pub(super) fn tenants(context: &Context) -> Page {
         @if context.is_admin {
             form id="add-tenant" class="panel inline" method="post" {
                 h2 { "New tenant" }
-                (text("Name", "name", "acme"))
+                (text_field("Name", "name", "acme"))
                 (submit("Add tenant"))
             }
         }

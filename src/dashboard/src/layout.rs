@@ -233,7 +233,7 @@ pub(super) fn search(label: &str) -> Markup {
 }
 
 /// A required field for a name or topic, which a phone must not correct.
-pub(super) fn text(label: &str, name: &str, example: &str) -> Markup {
+pub(super) fn text_field(label: &str, name: &str, example: &str) -> Markup {
     html! {
         label { (label) input name=(name) placeholder=(example) autocomplete="off" autocapitalize="none" spellcheck="false" required; }
     }

@@ -4,7 +4,9 @@
 use corqtt_login::PASSWORD_CHARS_MIN;
 use maud::{Markup, html};
 
-use super::layout::{ACTIONS, Context, Page, error, password, search, select, submit, table, text};
+use super::layout::{
+    ACTIONS, Context, Page, error, password, search, select, submit, table, text_field,
+};
 
 pub(super) fn overview(_: &Context) -> Page {
     let tiles = [
@@ -125,8 +127,8 @@ pub(super) fn nodes(context: &Context) -> Page {
             @if context.is_admin {
                 form id="join" class="panel inline" method="post" {
                     h2 { "Join a running node" }
-                    (text("Node name", "name", "node4"))
-                    (text("Gossip address", "addr", "10.0.0.4:7946"))
+                    (text_field("Node name", "name", "node4"))
+                    (text_field("Gossip address", "addr", "10.0.0.4:7946"))
                     (submit("Join"))
                 }
             }
@@ -189,7 +191,7 @@ pub(super) fn topics(_: &Context) -> Page {
     let content = html! {
         form id="match" class="panel inline" {
             h2 { "Who would get a message on this topic?" }
-            (text("Topic", "topic", "plant/line-1/command"))
+            (text_field("Topic", "topic", "plant/line-1/command"))
             (submit("Find subscribers"))
         }
         (table("subscribers", "Matching subscribers", &subscribers))
@@ -239,7 +241,7 @@ pub(super) fn retained(_: &Context) -> Page {
         (table("retained", "Messages", &columns))
         form id="prune" class="panel inline" method="post" {
             h2 { "Delete by topic filter" }
-            (text("Topic filter", "filter", "plant/line-1/#"))
+            (text_field("Topic filter", "filter", "plant/line-1/#"))
             (submit("Preview"))
         }
     };
@@ -258,7 +260,7 @@ pub(super) fn publish(context: &Context) -> Page {
             @if context.is_admin { (publish_form()) }
             form id="subscribe" class="panel stack" {
                 h2 { "Watch live" }
-                (text("Filter", "filter", "plant/#"))
+                (text_field("Filter", "filter", "plant/#"))
                 div class="actions" {
                     button class="primary" type="submit" { "Subscribe" }
                     button id="stop" type="button" hidden { "Stop" }
@@ -277,7 +279,7 @@ pub(super) fn publish_form() -> Markup {
     html! {
         form id="publish" class="panel stack" method="post" {
             h2 { "Publish a message" }
-            (text("Topic", "topic", "plant/line-1/command"))
+            (text_field("Topic", "topic", "plant/line-1/command"))
             label { "Payload" textarea name="payload" rows="4" spellcheck="false" {} }
             div class="inline" {
                 (select("QoS", "qos", &[("0", "0"), ("1", "1"), ("2", "2")]))
@@ -350,7 +352,7 @@ pub(super) fn auth(context: &Context) -> Page {
         @if context.is_admin {
             form id="add-user" class="panel inline" method="post" hidden {
                 h2 { "New user" }
-                (text("Username", "username", ""))
+                (text_field("Username", "username", ""))
                 (password("Password", "password", "new-password"))
                 @if !context.tenants.is_empty() { (select("Tenant", "user_tenant", &tenants)) }
                 label class="check" { input type="checkbox" name="allow" checked; "Allowed to connect" }
@@ -373,22 +375,22 @@ pub(super) fn acl(context: &Context) -> Page {
     let content = html! {
         form id="check" class="panel inline" {
             h2 { "May this user do that?" }
-            (text("Username", "username", ""))
+            (text_field("Username", "username", ""))
             label { "Client id (optional)" input name="client_id" autocomplete="off" autocapitalize="none"; }
             (select("Action", "action", &[("publish", "Publish"), ("subscribe", "Subscribe")]))
-            (text("Topic", "topic", "plant/line-1/status"))
+            (text_field("Topic", "topic", "plant/line-1/status"))
             (submit("Check"))
             div id="verdict" role="status" {}
         }
         form id="choose" class="inline" {
-            (text("Rules of", "user", "User name or client id"))
+            (text_field("Rules of", "user", "User name or client id"))
             button type="submit" { "Show rules" }
         }
         (table("rules", "Rules", &[("topic", "Filter", ""), ("access", "Access", ""), ACTIONS]))
         @if context.is_admin {
             form id="add-rule" class="panel inline" method="post" hidden {
                 h2 { "New rule" }
-                (text("Filter", "filter", "plant/%u/#"))
+                (text_field("Filter", "filter", "plant/%u/#"))
                 (select("Access", "access", &accesses))
                 (submit("Add rule"))
             }

@@ -91,7 +91,7 @@ impl Output<Tag> for Outputs {
 
 impl Outputs {
     fn flush(&mut self) {
-        self.outlets.flush();
+        self.outlets.push_to_writers();
         for (shard, number) in self.confirmations.take_due() {
             self.outlets.confirm(shard, number);
         }
@@ -133,7 +133,7 @@ impl Dispatcher {
                         audiences,
                     } => self.handle_batch(shard, &batch, &audiences),
                     Input::Outlets(outlets) => {
-                        std::mem::replace(&mut self.outputs.outlets, outlets).flush()
+                        std::mem::replace(&mut self.outputs.outlets, outlets).push_to_writers()
                     }
                     Input::Ledger(ledger) => self.ledger = Some(ledger),
                     // the orphans of the last run come before their clients' new connects

@@ -168,7 +168,7 @@ impl Outlets {
         }
     }
 
-    pub(super) fn flush(&mut self) {
+    pub(super) fn push_to_writers(&mut self) {
         for (outlet, entries) in self.all.iter().zip(&mut self.entries) {
             if !entries.is_empty() {
                 outlet.writer.push(std::mem::take(entries));

@@ -41,7 +41,7 @@ pub fn help() -> String {
         if let Kind::Choice(_) | Kind::Level | Kind::Sync = row.kind {
             details.push(row.kind.expected(Dialect::CommandLine));
         }
-        if let Some(default) = default_of(row) {
+        if let Some(default) = default_text(row) {
             details.push(format!("default: {default}"));
         }
         if !details.is_empty() {
@@ -245,7 +245,7 @@ fn quoted(row: &Row, default: &str) -> String {
     }
 }
 
-fn default_of(row: &Row) -> Option<String> {
+fn default_text(row: &Row) -> Option<String> {
     match row.default {
         Preset::Is(default) => {
             // the default must also be valid for the flag: log levels have different numbers there, but the same names

@@ -77,7 +77,7 @@ impl Budget {
         }
     }
 
-    pub(crate) fn files(self) -> usize {
+    pub(crate) fn open_files_max(self) -> usize {
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         // fjall takes no fewer than ten
         (limit / FILES_PART).clamp(10, self.files as u64) as usize

@@ -69,7 +69,7 @@ impl Revocations {
     ) -> Status {
         let list = self.lists.iter().find(|list| {
             list.issuer == certificate.issuer().as_raw()
-                && list.covers(certificate)
+                && list.partition_covers(certificate)
                 && list.is_signed_by(issuer, self.algorithms)
         });
         match list.map(|list| list.entries.find_serial(certificate.raw_serial())) {
@@ -152,7 +152,7 @@ impl List {
         })
     }
 
-    fn covers(&self, certificate: &X509Certificate<'_>) -> bool {
+    fn partition_covers(&self, certificate: &X509Certificate<'_>) -> bool {
         let Some(partition) = &self.partition else {
             return true;
         };

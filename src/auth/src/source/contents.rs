@@ -28,7 +28,7 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    pub(super) fn add_account(&mut self, name: &str, is_allowed: bool, stored: Option<Stored>) {
+    pub(super) fn insert_account(&mut self, name: &str, is_allowed: bool, stored: Option<Stored>) {
         if stored == Some(Stored::Unusable) {
             self.unusable.push(name.to_owned());
         }
@@ -74,7 +74,7 @@ impl Contents {
         // an empty entry is no user
         if user.is_account() || !rules.is_empty() {
             let stored = password.map(|text| scheme.stored(text.as_bytes()));
-            self.add_account(name, user.allow.unwrap_or(true), stored);
+            self.insert_account(name, user.allow.unwrap_or(true), stored);
             if let Some(account) = self.accounts.get_mut(name).filter(|_| tenant.is_some()) {
                 *account = account.clone().in_tenant(tenant);
             }

@@ -21,7 +21,7 @@ pub(super) fn read_passwords(field: &Field<'_>, scheme: &Scheme, into: &mut Cont
             return Ok(Some("expected USER:HASH; this line is skipped".to_owned()));
         }
         let is_repeat = into.accounts.contains_key(name);
-        into.add_account(name, true, Some(scheme.stored(hash.as_bytes())));
+        into.insert_account(name, true, Some(scheme.stored(hash.as_bytes())));
         Ok(is_repeat.then(|| {
             format!(
                 "the user {name:?} is there twice, and only the last line counts; remove the other"

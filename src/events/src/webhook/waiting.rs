@@ -169,7 +169,7 @@ impl Waiting {
             stream::iter(self.lists.sizes().into_keys())
                 .for_each_concurrent(CLIENTS_AT_ONCE, |client_id| async move {
                     let earlier = failing.borrow_mut().remove(&client_id);
-                    let still = self.send(courier, &client_id, earlier).await;
+                    let still = self.send_client_turn(courier, &client_id, earlier).await;
                     if still.is_some() || !self.contains(&client_id) {
                         lock(&self.progress).recovered.remove(&client_id);
                     }
@@ -191,7 +191,7 @@ impl Waiting {
     }
 
     /// Sends a client's events until none is left, one fails, or its turn ends.
-    async fn send(
+    async fn send_client_turn(
         &self,
         courier: &Courier<'_>,
         client_id: &str,

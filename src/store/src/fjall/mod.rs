@@ -480,7 +480,7 @@ fn open(directory: &Path, options: EngineOptions) -> Result<Open> {
         .max_journaling_size(JOURNALS_BYTES_MAX)
         .journal_compression(CompressionType::None)
         .worker_threads(budget.workers())
-        .max_cached_files(Some(budget.files()))
+        .max_cached_files(Some(budget.open_files_max()))
         .open()
         .map_err(named)?;
     // tables are created in order, and before the first row of format 4
