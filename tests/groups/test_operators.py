@@ -118,6 +118,20 @@ def test_a_backlog_beyond_memory_is_listed_and_purged(start):
     assert sorted(crew.done) == later
 
 
+@pytest.mark.full
+def test_the_note_on_a_full_backlog_names_its_group(start):
+    site = start(settings={"mqtt": {"shared": {"declared": [WORKERS]}, "limits": {"queue-messages": 50}}})
+    await_group(site, declared=True, stored=True)
+    site.crew.publish(80, via=[site.crew.publisher()])
+
+    def notes():
+        return [note for note in site.api.get("/api/v1/causes")["items"] if note["cause"] == "queue-full"]
+
+    said = json.dumps(eventually(notes, bool, "the drops have a note"))
+    assert "$share/workers/jobs/#" in said
+    assert "$bridge" not in said
+
+
 def test_a_backlog_is_no_client_and_no_subscription(start):
     site = start({"declared": [WORKERS]})
     site.crew.publish(50, via=[publisher := site.crew.publisher()])

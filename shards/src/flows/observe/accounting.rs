@@ -150,6 +150,10 @@ impl Shard {
             if slot.has_assigned_id {
                 victim.id = "";
             }
+            // operators know a segment of a backlog only by its group
+            let group = self.groups.filter_of(session);
+            let group = group.map(|filter| namespace::written(victim.namespace, filter));
+            victim.id = group.as_deref().unwrap_or(victim.id);
             let (causes, detail) = (self.operators.causes_mut(), last_subject(problem));
             causes.record((cause, count), &victim, &detail, self.now.mono_ms);
         }
