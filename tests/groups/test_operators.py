@@ -128,8 +128,11 @@ def test_the_note_on_a_full_backlog_names_its_group(start):
         return [note for note in site.api.get("/api/v1/causes")["items"] if note["cause"] == "queue-full"]
 
     said = json.dumps(eventually(notes, bool, "the drops have a note"))
-    assert "$share/workers/jobs/#" in said
     assert "$bridge" not in said
+    assert 'group "$share/workers/jobs/#"' in site.ctl.run("status", status=None).stdout
+    advice = site.ctl.run("why", "$share/workers/jobs/#", status=None).stdout
+    assert "corqtt ctl groups" in advice
+    assert "No messages are kept" not in advice
 
 
 def test_a_backlog_is_no_client_and_no_subscription(start):

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
+use corqtt_codec::SHARE_PREFIX;
 use corqtt_shards::{Cause, Threshold, Unit};
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -209,8 +210,10 @@ fn varied(clients: Vec<Affected>) -> impl Iterator<Item = Affected> {
 
 impl Example {
     fn new(client: Affected, unit: Unit) -> Self {
+        // the drops of a group's backlog are recorded under the group's filter
+        let is_group = client.id.starts_with(SHARE_PREFIX);
         let names = [
-            ("client", &client.id),
+            (if is_group { "group" } else { "client" }, &client.id),
             ("user", &client.username),
             ("tenant", &client.tenant),
         ];

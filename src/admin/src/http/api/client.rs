@@ -103,6 +103,7 @@ pub(super) async fn diagnose(
         .unwrap_or_default()
         .to_owned();
     let case = Case {
+        id: &id,
         strategy,
         evidence: &evidence,
         bans: &bans,

@@ -51,6 +51,8 @@ pub(super) struct Finding {
 }
 
 pub(super) struct Case<'a> {
+    /// The client id that the operator asks about.
+    pub(super) id: &'a str,
     /// With the newest disconnect first.
     pub(super) evidence: &'a Evidence,
     pub(super) bans: &'a [BanRecord],
@@ -249,6 +251,7 @@ impl Case<'_> {
                 return findings.add(Error, "holder-down", text);
             }
             (None, Some(node)) => findings.add(Warning, "moving", format!("The cluster lists its session on {node}, where it is just starting, moving or ending.")),
+            (None, None) if self.id.starts_with(SHARE_PREFIX) => findings.add(Warning, "no-session", "This is the name of a shared group, and no client has it as its id. To see the group's backlog and members, run corqtt ctl groups."),
             (None, None) if self.missing_nodes.is_empty() => findings.add(Warning, "no-session", "Not connected, and no session is stored. No messages are kept for this client id."),
             (None, None) => findings.add(Warning, "no-session", "None of the nodes that answer has its session."),
         }
@@ -504,6 +507,7 @@ mod tests {
             ..Evidence::default()
         };
         let case = Case {
+            id,
             evidence: &evidence,
             bans: &[],
             holder: Some("c02".to_owned()),
