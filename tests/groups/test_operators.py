@@ -122,7 +122,8 @@ def test_a_backlog_beyond_memory_is_listed_and_purged(start):
 def test_the_note_on_a_full_backlog_names_its_group(start):
     site = start(settings={"mqtt": {"shared": {"declared": [WORKERS]}, "limits": {"queue-messages": 50}}})
     await_group(site, declared=True, stored=True)
-    site.crew.publish(80, via=[site.crew.publisher()])
+    # the limit holds for each node's part of the backlog
+    site.crew.publish(80 * len(site.nodes), via=[site.crew.publisher()])
 
     def notes():
         return [note for note in site.api.get("/api/v1/causes")["items"] if note["cause"] == "queue-full"]
