@@ -8,6 +8,7 @@ import pytest
 from cluster.sessions import await_adoption
 from groups.crew import HANGS, Crew
 from groups.site import Site
+from harness import Deadline
 
 pytestmark = pytest.mark.full
 
@@ -40,6 +41,30 @@ def test_a_node_that_leaves_hands_its_part_of_the_backlog_over(closing, tmp_path
     assert site.nodes[2].wait() == 0
     crew.hire(node=site.nodes[0])
     crew.await_each_done_once()
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+def test_an_ordered_group_loses_no_job_that_is_published_while_its_home_leaves(closing, tmp_path, qos):
+    # it takes many groups to have a home on the node that leaves
+    groups = {f"ordered{number}": "hash-topic" for number in range(12)}
+    site = closing(Site(tmp_path, 3, {"leave": "leave", "mqtt": {"shared": {"groups": groups}}}))
+    crews = [closing(Crew(site.nodes[:1], group, "jobs")) for group in groups]
+    for crew in crews:
+        crew.scale_to_zero(1, qos=qos)
+    source, leaver = crews[0], site.nodes[2]
+    publishers = [source.publisher()]
+    source.publish(10, via=publishers, qos=qos)
+    leaver.terminate()
+    deadline = Deadline("the node leaves", 30)
+    while leaver.process.poll() is None:
+        deadline.left()
+        source.publish(1, via=publishers, qos=qos)
+    assert leaver.wait() == 0
+    assert not source.refused
+    for crew in crews:
+        crew.hire(qos=qos)
+        crew.await_done(source.accepted)
+        assert qos == 1 or sorted(crew.done) == source.accepted
 
 
 @pytest.mark.parametrize("group", ["workers", "ordered"])

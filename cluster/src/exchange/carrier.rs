@@ -28,6 +28,8 @@ impl Carrier for ExchangeCarrier {
         };
         state.set_link(peer, LinkState::Up);
         exchange.replica.nodes().set_own(me.0.get());
+        // the peer may have started again; one that is still leaving says so once more before it goes
+        (exchange.replica).set_peer_leaving(exchange.stream_id(slot), false);
         // the peer gets new retained messages from now on; the comparison of digests finds the older ones
         exchange.set_linked(exchange.stream_id(slot), true);
         let node = state.nodes[usize::from(slot)].as_ref();

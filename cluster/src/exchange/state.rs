@@ -265,6 +265,18 @@ impl Exchange {
         }
     }
 
+    /// Keeps the shards from choosing this node as the home of an ordered group.
+    pub(crate) fn begin_leaving(&self) {
+        self.replica.begin_leaving();
+    }
+
+    /// Keeps the shards from choosing `peer` as the home of an ordered group, until it has a new link.
+    pub(crate) fn handle_peer_leaving(&self, peer: NodeId) {
+        if let Some(slot) = self.state().slots.get(&peer) {
+            self.replica.set_peer_leaving(self.stream_id(*slot), true);
+        }
+    }
+
     /// Sets whether a peer counts as linked. The shards send retained messages and outbox entries only to linked peers.
     pub(super) fn set_linked(&self, stream_id: ShardId, is_linked: bool) {
         let was_linked = self.replica.is_linked(stream_id);

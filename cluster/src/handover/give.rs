@@ -16,6 +16,7 @@ use super::bypass::Moment;
 use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
+use crate::machine::Machine;
 
 /// The size of the pages in which a session's filters and copy are sent. It is small because Raft's requests share the link.
 const PAGE_BYTES: usize = 256 << 10;
@@ -45,6 +46,12 @@ impl HandOvers {
     /// Returns when other nodes hold all of this node's sessions and have received its outboxes. Never returns if they
     /// cannot take them.
     pub async fn give_all(&self) {
+        self.holder.exchange.begin_leaving();
+        // the early notice keeps new segments from forming here; `has_given_all` repeats it
+        let _ = tokio::join!(biased; self.announce_leaving(), self.give_until_empty());
+    }
+
+    async fn give_until_empty(&self) {
         let me = self.proposer.me();
         for pass in 0_usize.. {
             let held = self.proposer.with_tables(|tables| tables.held_by(me));
@@ -81,17 +88,37 @@ impl HandOvers {
     /// nothing to send left. False without a lease.
     async fn has_given_all(&self) -> bool {
         let me = self.proposer.me();
-        let (has_dropped, index) = self
-            .proposer
-            .with_tables(|tables| (tables.ended_of(me).is_empty(), tables.applied()));
-        if !has_dropped
-            || !self.holder.lease.is_current()
-            || self.await_arrival(&self.awaited(), index).await.is_err()
-        {
+        let is_empty = || {
+            self.proposer.with_tables(|tables| {
+                tables.held_by(me).is_empty() && tables.ended_of(me).is_empty()
+            })
+        };
+        if !is_empty() || !self.holder.lease.is_current() {
+            return false;
+        }
+        let Ok(index) = self.announce_leaving().await else {
+            return false;
+        };
+        if self.await_arrival(&self.awaited(), index).await.is_err() {
             return false;
         }
         let left = self.tidy().await;
-        left.until == 0 && !left.may_send
+        // one of the last messages may have begun a segment of a backlog
+        left.until == 0 && !left.may_send && is_empty()
+    }
+
+    /// Tells the peers that this node leaves, because the home of an ordered group gets messages without having a route.
+    /// Returns a log index from which they match nothing for this node that its routes do not ask for.
+    async fn announce_leaving(&self) -> Outcome<u64> {
+        if self.proposer.protocol_level() < ProtocolLevel::GROUP_BACKLOGS {
+            return Ok(self.proposer.with_tables(Machine::applied));
+        }
+        let tell = |peer| self.ask_peer(peer, &Question::Leaving);
+        let answers = join_all(self.awaited().into_iter().map(tell)).await;
+        answers
+            .into_iter()
+            .try_for_each(|answer| answer.map(drop))?;
+        self.next_index().await
     }
 
     pub(super) async fn give_filters(

@@ -206,6 +206,9 @@ pub(crate) enum Question {
     },
     /// To the leader: has that member been silent for this long? Needs [`ProtocolLevel::REPLICAS`].
     SilentFor { node: NodeId, time: Duration },
+    /// The sender gives everything away: choose it no more as the home of an ordered group. Needs
+    /// [`ProtocolLevel::GROUP_BACKLOGS`].
+    Leaving,
 }
 
 /// The successful answer to a [`Question`].
@@ -401,6 +404,10 @@ impl HandOvers {
                 }
                 Question::Arrived { from, index } => done(self.await_arrival(&[from], index).await),
                 Question::Reissue { node, index } => done(self.reissue_wills(node, index).await),
+                Question::Leaving => {
+                    self.holder.exchange.handle_peer_leaving(peer);
+                    Ok(Response::Done)
+                }
                 Question::Take { .. } if self.proposer.is_shutting_down() => {
                     Err(HandOverError::NoRoom)
                 }

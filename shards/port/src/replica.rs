@@ -24,6 +24,10 @@ pub struct ReplicaState {
     linked: SharedSet,
     /// The peers that may have missed a copy since the last [`Self::take_missed`].
     missed: SharedSet,
+    /// The peers that have said that they give everything away.
+    leaving: SharedSet,
+    /// This node gives everything away.
+    is_leaving: AtomicBool,
     /// Every member knows of all deletions of retained messages up to this time (ns).
     passed: AtomicU64,
     tombstone_epochs: Arc<TombstoneEpochs>,
@@ -45,6 +49,21 @@ impl SharedSet {
     #[inline]
     const fn word(&self, stream: ShardId) -> &AtomicU64 {
         &self.0[(stream.0 >= 64) as usize]
+    }
+
+    #[inline]
+    fn streams(&self) -> StreamSet {
+        let [low, high] = &self.0;
+        StreamSet::from_words(low.load(Ordering::Acquire), high.load(Ordering::Acquire))
+    }
+
+    fn set(&self, stream: ShardId, is_member: bool) {
+        let word = self.word(stream);
+        if is_member {
+            word.fetch_or(stream.bit(), Ordering::Release);
+        } else {
+            word.fetch_and(!stream.bit(), Ordering::Release);
+        }
     }
 }
 
@@ -127,8 +146,7 @@ impl ReplicaState {
     #[inline]
     #[must_use]
     pub fn linked_streams(&self) -> StreamSet {
-        let [low, high] = &self.linked.0;
-        StreamSet::from_words(low.load(Ordering::Acquire), high.load(Ordering::Acquire))
+        self.linked.streams()
     }
 
     /// Whether `stream` is one of [`Self::linked_streams`].
@@ -141,12 +159,31 @@ impl ReplicaState {
     /// Sets whether the link to the peer behind `stream` is up and not stalled, so that the peer gets copies of retained
     /// messages.
     pub fn set_linked(&self, stream: ShardId, is_linked: bool) {
-        let word = self.linked.word(stream);
-        if is_linked {
-            word.fetch_or(stream.bit(), Ordering::Release);
-        } else {
-            word.fetch_and(!stream.bit(), Ordering::Release);
-        }
+        self.linked.set(stream, is_linked);
+    }
+
+    /// The linked peers that are not leaving.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn staying_streams(&self) -> StreamSet {
+        self.linked.streams() - self.leaving.streams()
+    }
+
+    #[doc(hidden)]
+    pub fn set_peer_leaving(&self, stream: ShardId, is_leaving: bool) {
+        self.leaving.set(stream, is_leaving);
+    }
+
+    /// Whether this node has begun to give everything away, as it does before it leaves or is scaled away.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Acquire)
+    }
+
+    #[doc(hidden)]
+    pub fn begin_leaving(&self) {
+        self.is_leaving.store(true, Ordering::Release);
     }
 
     /// Records that the peer behind `stream` may have missed a retained message, so that the two nodes compare their

@@ -125,16 +125,17 @@ impl Shard {
         None
     }
 
-    /// The stream to the home of an ordered group: a peer, or a shard of this node.
+    /// The stream to the home of an ordered group: a peer, or a shard of this node. A node that leaves is no home.
     pub(super) fn home_of(&self, filter: &str) -> ShardId {
         let replica = self.cluster.replica();
         let key = Publisher::hash(filter);
-        let peers = replica.linked_streams().iter().filter_map(|stream| {
+        let peers = replica.staying_streams().iter().filter_map(|stream| {
             let node = replica.nodes().behind(stream)?;
             Some((scatter(key ^ node), stream))
         });
+        let own_rank = scatter(key ^ replica.nodes().own());
         match peers.max() {
-            Some((rank, peer)) if rank > scatter(key ^ replica.nodes().own()) => peer,
+            Some((rank, peer)) if rank > own_rank || replica.is_leaving() => peer,
             _ => self.home_shard_of(filter),
         }
     }
