@@ -69,9 +69,7 @@ pub use socket::listener::{
 };
 
 pub use event_loop::message::{DrainStep, HandOff, Relayed, ToShard};
-pub use flows::mqtt::publish::delayed::orders::{
-    Cancelled, DelayQueueReport, DelayRequest, QueueVersion,
-};
+pub use flows::mqtt::delayed::orders::{Cancelled, DelayQueueReport, DelayRequest, QueueVersion};
 // `Probe`, and any type of answer that is declared beside it
 pub use flows::event_loop::driver::{
     Driven, StartError, Starting, glommio_available, locked_memory_kib, start,

@@ -67,11 +67,14 @@ pub(crate) mod mqtt {
     pub(crate) mod acks;
     pub(crate) mod bridge;
     pub(crate) mod connect;
+    pub(crate) mod delayed;
+    pub(crate) mod naming;
     pub(crate) mod overlapping;
     pub(crate) mod packets;
     pub(crate) mod publish;
     pub(crate) mod publish_run;
     pub(crate) mod retained_will;
+    pub(crate) mod rewriting;
     pub(crate) mod session;
     pub(crate) mod subscribe;
     pub(crate) mod will;

@@ -18,7 +18,7 @@ use corqtt_session::{Change, DropReason, Session};
 use corqtt_topics::ShardId;
 
 use crate::flows::mqtt::connect::stored_will;
-use crate::flows::mqtt::publish::rewriting::is_mark;
+use crate::flows::mqtt::rewriting::is_mark;
 use crate::flows::persist::restore::will_of;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};

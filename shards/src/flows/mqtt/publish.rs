@@ -1,10 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A client's PUBLISH, from its checks to its acknowledgement (section 3.3).
 
-pub(crate) mod delayed;
-mod naming;
-pub(crate) mod rewriting;
-
 use bytes::Bytes;
 use corqtt_codec::{
     MessageRef, PacketId, Payload, Publish, PublishRun, QoS, ReasonCode, TopicName, decode_publish,
@@ -16,7 +12,7 @@ use corqtt_port::store::Op;
 use corqtt_session::{DropReason, FEWER_RECEIVED, Inbound, SHARED_PAYLOAD_BYTES_MIN, View};
 use corqtt_topics::Publisher;
 
-use self::rewriting::rewrite_response_topic;
+use super::rewriting::rewrite_response_topic;
 use crate::access::privileges::Privileges;
 use crate::access::table::Rules;
 use crate::delayed::Delay;

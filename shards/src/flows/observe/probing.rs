@@ -20,7 +20,7 @@ use crate::bridge::BridgeRequest;
 use crate::caller::{Outcome, ReplyTo, reply};
 use crate::config::MqttSettings;
 use crate::event_loop::budget::WORK_MAX;
-use crate::flows::mqtt::publish::delayed::orders::DelayRequest;
+use crate::flows::mqtt::delayed::orders::DelayRequest;
 use crate::flows::observe::causes::ShardCauses;
 use crate::flows::outputs::spools::SpoolRequest;
 use crate::hooks::calls::HookCalls;
