@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The intended differences. docs/reference/mosquitto.md shows this list."""
+"""The intended differences. docs/internals/details/mosquitto.md shows this list."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -133,7 +133,7 @@ EXCEPTIONS = (
     ),
     Intended(
         "Packets have at most 16 MiB, topics 128 levels, and ids of persistent sessions 65,526 bytes",
-        "[Limits](../limits.md) bound what one client costs",
+        "[Limits](../../limits.md) bound what one client costs",
         (
             example("closed", connect(), publish(size=17 << 20)),
             example("SUBSCRIBE with 0x8f", connect(), subscribe("/".join("a" * 129))),
@@ -142,7 +142,7 @@ EXCEPTIONS = (
     ),
     Intended(
         "A client that reads less than 16 KiB a second can lose QoS 0 messages beyond `out-buffer`",
-        "[Slow readers](../limits.md#slow-readers) are bounded; mosquitto keeps 1,000 messages of any size",
+        "[Slow readers](../../limits.md#slow-readers) are bounded; mosquitto keeps 1,000 messages of any size",
         (),
     ),
 )

@@ -23,7 +23,7 @@ def difference_in(comparison, corqtt):
 
 
 def test_the_manual_shows_the_same_list():
-    section = (ROOT / "docs/reference/mosquitto.md").read_text().split("## What clients notice\n")[1].split("\n## ")[0]
+    section = (ROOT / "docs/internals/details/mosquitto.md").read_text().split("## What clients notice\n")[1].split("\n## ")[0]
     rows = re.findall(r"^\| (.*) \| (.*) \|$", section, re.MULTILINE)[1:]
     assert rows == [(each.corqtt, each.reason) for each in EXCEPTIONS]
 

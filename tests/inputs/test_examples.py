@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""comqtt's three example command lines, as docs/migrating-from-comqtt.md shows them, on their own ports."""
+"""comqtt's three example command lines, as docs/internals/details/comqtt.md shows them, on their own ports."""
 
 import contextlib
 import os
@@ -18,7 +18,7 @@ from inputs.process import running
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
 def test_the_three_examples_form_a_cluster_once_the_third_has_another_http_port(tmp_path):
-    page = (ROOT / "docs/migrating-from-comqtt.md").read_text()
+    page = (ROOT / "docs/internals/details/comqtt.md").read_text()
     first, second, third = (line.split() for line in re.findall(r"^corqtt (--node-name=c0\d .*)$", page, re.MULTILINE))
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(contextlib.closing(Namespaces(1)))

@@ -16,7 +16,7 @@ from inputs.process import ANY_PORTS, check, running
 from inputs.test_certificates import openssl, serve, shake_hands
 from kafka.bridge import publish_numbered
 
-MANUAL = Path(__file__).parents[2] / "docs" / "reference/mosquitto.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "internals/details/mosquitto.md"
 CA_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 
 
@@ -111,7 +111,7 @@ def test_the_acl_numbers_of_comqtts_sample_are_corrected(tmp_path):
 
 
 def test_a_tab_is_read_like_a_space_but_not_within_a_value(tmp_path):
-    text = 'mqtt:~# why\n  tcp:~:1884~# where\n  limits: {topic-levels:~9}\n  bridges:\n    - name:~hub\n      address:~~mqtt://localhost:1\n'
+    text = "mqtt:~# why\n  tcp:~:1884~# where\n  limits: {topic-levels:~9}\n  bridges:\n    - name:~hub\n      address:~~mqtt://localhost:1\n"
     text += '      topics:~[{filter:~"a"}]\nstorage-way:~fjall\nstorage-path:~"a:\tb"~# there\n'
     reports = []
     for blank in " \t":
