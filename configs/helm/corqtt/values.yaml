@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The chart takes the values of comqtt's chart. docs/containers.md lists what differs.
+# The chart takes the values of comqtt's chart. docs/internals/details/containers.md lists what differs.
 
 # single: one broker in a Deployment. cluster: a StatefulSet. docs/containers.md says how to change it later.
 mode: single
