@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The pages of the group Start work as written. `test_production.py` has "Go to production"."""
+"""The pages on installing, securing and migrating work as written. `test_production.py` has "Go to production"."""
 
 import re
 import subprocess
@@ -9,19 +9,14 @@ import pytest
 from docs.examples import Examples
 from harness.broker import ROOT
 
-INSTALL, PI = Examples("install.md"), Examples("raspberry-pi.md")
+INSTALL, SECURE = Examples("install.md"), Examples("secure.md")
 MOSQUITTO, COMQTT = Examples("migrating-from-mosquitto.md"), Examples("migrating-from-comqtt.md")
 
 INSTALL.run_by("cargo-deb", "package/test_packages.py::test_the_packages_are_built_as_the_manual_says")
 INSTALL.run_by("dpkg -i", "hosts/test_package.py::test_the_package_is_installed_as_the_manual_says")
 INSTALL.run_by("Tarball", "package/test_packages.py::test_the_tarball_serves_a_publish")
 INSTALL.run_by("Cargo", "package/test_packages.py::test_cargo_install_from_git_serves_a_publish")
-PI.cannot_run("--arch=arm64", "a dist build for arm64 takes too long; the stage arm64 tests a quicker build")
-PI.cannot_run("dpkg -i", "the tests have no arm64 system to install the package on")
-COMQTT.run_by(
-    "A cluster on one machine",
-    "inputs/test_examples.py::test_the_three_examples_form_a_cluster_once_the_third_has_another_http_port",
-)
+INSTALL.cannot_run("--arch=arm64", "a dist build for arm64 takes too long; the stage arm64 tests a quicker build")
 
 # Restarts the service so that it takes an administrator's token, which is in the file `token`.
 WITH_TOKEN = """corqtt dashboard token tokens test --role=admin > token; chown corqtt: tokens
@@ -84,14 +79,62 @@ def test_init_keeps_the_data_under_the_host_name_and_warns_under_another(servers
     assert (len(servers.ctl("retained a/b")), "another node name" in servers.log(1)) == (is_kept, not is_kept)
 
 
-@PI.runs()
+@INSTALL.runs("Spare the SD card")
 def test_a_reading_outlasts_a_restart_and_the_broker_syncs_once_a_minute(server):
-    build, _, reading = PI["Install"]
+    [build] = INSTALL["On a Raspberry Pi"]
     subprocess.run([*build.text.split(), "--help"], cwd=ROOT, check=True)
-    server.run(reading)
-    settings, check = PI["Spare the SD card"]
+    server.run("mosquitto_pub -t cellar -m 12.5 -r; mosquitto_sub -t cellar -C 1")
+    settings, check = INSTALL["Spare the SD card"]
     server.write(settings, "/etc/corqtt/corqtt.yml", append=True)
     server.run(check)
+    assert server.run("mosquitto_sub -t cellar -C 1") == "12.5\n"
+
+
+def secure(server, start):
+    """The steps of "Secure a broker". `start` is the second."""
+    init, _, _, users, clients = SECURE["Set it up"]
+    server.run("export HOME=$PWD OPENSSL_CONF=/dev/null")
+    server.run(init)
+    start()
+    server.run(users)
+    server.run(clients, fails="-t '#'")
+
+
+@pytest.mark.full
+@SECURE.runs("Wrote", "systemctl restart", "ctl login", "mosquitto_pub", "Change a user", "Renew the certificate")
+def test_the_service_is_secured_and_maintained(server):
+    server.run("mosquitto_pub -t other -m kept -q 1 -r")
+    secure(server, lambda: server.run(SECURE["Set it up"][1]))
+    assert "kept" in server.run("corqtt ctl retained other")
+    assert not server.succeeds('mosquitto_pub $tls -u app -P "$(cat site/mqtt.password)" -t a -m b')
+
+    hub = '-u hub -P "$(cat hub.password)" -t home/cellar/settings -m eco -q 1 -r'
+    server.run("cp hub.password old.password")
+    server.run(*SECURE["Change a user"])
+    assert not server.succeeds(f"mosquitto_pub $tls {hub.replace('hub.password', 'old.password')}")
+    server.run(f"mosquitto_pub $tls {hub}")
+    assert server.run('mosquitto_sub $tls -u cellar -P "$(cat cellar.password)" -t home/cellar/settings -C 1') == "eco\n"
+
+    assert not server.succeeds(f"mosquitto_pub -h 10.0.0.1 {hub}")
+    [listeners] = SECURE["A device without TLS"]
+    *present, added = listeners.text.splitlines()
+    assert "\n".join(present) in server.run("cat /etc/corqtt/corqtt.yml")
+    server.run(f"sed -i '/{present[-1]}/a\\{added}' /etc/corqtt/corqtt.yml; systemctl restart corqtt")
+    server.run(f"mosquitto_pub -h 10.0.0.1 {hub}")
+    assert not server.succeeds("mosquitto_pub -h 10.0.0.1 -t a -m b")
+
+    server.run("cp /etc/corqtt/server.pem old.pem")
+    server.run(*SECURE["Renew the certificate"])
+    served = "openssl s_client -connect 10.0.0.1:8883 2>&- | openssl x509 -serial -noout"
+    server.wait_until(f'[ "$({served})" = "$(openssl x509 -serial -noout -in site/c01/server.pem)" ]')
+    assert not server.succeeds("cmp old.pem site/c01/server.pem")
+    server.run(f"mosquitto_pub $tls {hub}")
+
+
+@SECURE.runs("corqtt --conf")
+def test_a_broker_without_the_package_is_secured(server):
+    server.run("systemctl stop corqtt")
+    secure(server, lambda: server.start(*SECURE["corqtt --conf"]))
 
 
 @MOSQUITTO.runs("Migrating from mosquitto")

@@ -31,7 +31,7 @@ def test_these_are_the_disks_of_the_manual():
         return {int(number) * {"M": MB, "G": 1000 * MB}[unit] for number, unit in found}
 
     assert sizes("sizing.md") == {HOME, SITE, NODE}
-    assert sizes("raspberry-pi.md") == {LEAST}
+    assert sizes("install.md") == {LEAST}
 
 
 def publish_all(broker, topics, size, at_once, **flags):
