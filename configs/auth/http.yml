@@ -1,5 +1,5 @@
 # An HTTP service checks logins and lists rules: corqtt --auth-way=1 --auth-ds=http --auth-path=configs/auth/http.yml
-# docs/auth-sources.md and docs/reference/access.md describe every key.
+# docs/auth-sources.md has an example, and configs/SETTINGS.md every key.
 
 auth-mode: 1  # the key of a login: 0 no check, 1 user name, 2 client id
 acl-mode: 1   # the key of a client's rules, with the same values

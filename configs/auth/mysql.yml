@@ -1,5 +1,5 @@
 # Users and rules in MySQL or MariaDB: corqtt --auth-way=1 --auth-ds=mysql --auth-path=configs/auth/mysql.yml
-# mysql.sql creates the tables. docs/auth-sources.md and docs/reference/access.md describe every key.
+# mysql.sql creates the tables. docs/auth-sources.md has an example, and configs/SETTINGS.md every key.
 
 auth-mode: 1  # the key of a login: 0 no check, 1 user name, 2 client id
 acl-mode: 1   # the key of a client's rules, with the same values

@@ -1,5 +1,5 @@
 # Users and rules in PostgreSQL: corqtt --auth-way=1 --auth-ds=postgresql --auth-path=configs/auth/postgresql.yml
-# postgresql.sql creates the tables. docs/auth-sources.md and docs/reference/access.md describe every key.
+# postgresql.sql creates the tables. docs/auth-sources.md has an example, and configs/SETTINGS.md every key.
 
 auth-mode: 1  # the key of a login: 0 no check, 1 user name, 2 client id
 acl-mode: 1   # the key of a client's rules, with the same values

@@ -15,7 +15,7 @@ PROGRAM = re.compile(
     r"|scripts/"
 )
 # Tables whose first column continues a command, with the start of their header.
-TABLES = {"ctl.md": ("| Command |", "corqtt ctl"), "tenants.md": ("| `corqtt ctl tenants` |", "corqtt ctl tenants")}
+TABLES = {"ctl.md": ("| Command |", "corqtt ctl")}
 PLACEHOLDERS = {"FILE": "users.yml", "USER": "admin", "FILTER": "a/#", "ACCESS": "read", "NAME": "acme", "NODE": "c02"}
 PLACEHOLDERS |= {"CLIENT": "archive", "SEARCH": "a", "TOPIC": "a/b", "COMMAND": "why"}
 
@@ -24,13 +24,7 @@ WITHOUT_A_BROKER = {
     "corqtt --version": r"^corqtt \d",
     "corqtt ctl COMMAND --help": "corqtt ctl why",
     "source <(corqtt ctl completion bash)": "^$",
-    "corqtt passwd FILE USER": "added",
-    "corqtt passwd FILE USER --generate": r"(?m)^\S{20,}$",
-    "corqtt passwd FILE USER --acl 'FILTER=ACCESS'": "changed",
-    "corqtt passwd FILE USER --acl 'FILTER=ACCESS' --keep-password": "changed",
-    "corqtt passwd FILE USER --hash=scram": "changed",
-    "corqtt passwd FILE USER --tenant NAME": "changed",
-    "corqtt passwd FILE USER --delete": "deleted|removed",
+    "corqtt passwd FILE USER --hash=scram": "added",
     "scripts/package.sh --help": "arm64",
 }
 ON_A_STOPPED_STORE = {"corqtt store load FILE": r"\d+ rows loaded", "corqtt store compact": "bytes before"}
@@ -46,12 +40,6 @@ ON_A_CLUSTER = {
     "corqtt ctl ban [CLIENT]": "banned archive",
     "corqtt ctl retained [SEARCH]": "a/b",
     "corqtt ctl retained --delete TOPIC": "deleted",
-    "corqtt ctl tenants add NAME": "added acme",
-    "corqtt ctl tenants list": "acme",
-    "corqtt ctl tenants show NAME": "acme",
-    "corqtt ctl tenants suspend NAME": "suspended",
-    "corqtt ctl tenants resume NAME": "resumed",
-    "corqtt ctl tenants delete NAME": "deleted",
     "corqtt ctl drain NODE --wait": "c02",
     "corqtt ctl drain NODE --undo": "c02",
 }
@@ -66,32 +54,18 @@ RUN_BY = {
     "corqtt ctl groups NAME --purge": "groups/test_removed.py",
     "corqtt ctl backlogs": "events/test_leaving.py",
     "corqtt ctl outputs NAME --purge": "docs/test_connect.py",
-    "corqtt ctl tenants set NAME": "docs/test_secure.py",
-    "corqtt ctl users add USER --role ROLE": "auth/test_roles.py",
-    "corqtt ctl users roles USER ROLE...": "auth/test_roles.py",
-    "corqtt passwd FILE USER --role NAME": "auth/test_roles.py",
-    "corqtt ctl users import FILE": "docs/test_fleets.py",
     "corqtt ctl why CLIENT": "docs/test_operate.py",
     "cargo build --release": "docs/test_readme.py",
     "scripts/three-node.sh": "docs/test_readme.py",
     "python3 presence.py localhost 1883": "events/test_topics.py",
     "docker compose up --detach --wait NODE": "hosts/test_image.py",
-    "dpkg --purge corqtt": "hosts/test_package.py",
     "journalctl -u corqtt -p err": "hosts/test_package.py",
     "systemctl status corqtt": "hosts/test_package.py",
-    "sha256sum --check": "package/test_packages.py",
-    "helm history": "hosts/test_chart.py",
     "helm rollback": "hosts/test_chart.py",
-    "helm uninstall": "hosts/test_chart.py",
-    "kubectl rollout restart": "hosts/test_chart.py",
-    "kubectl rollout status": "hosts/test_chart.py",
     "kubectl scale": "hosts/test_chart.py",
     "kill -9": "crash",
 }
-CANNOT_RUN = {
-    "docker kill --signal=HUP": "the page warns against it",
-}
-DECLARED = {*WITHOUT_A_BROKER, *ON_A_STOPPED_STORE, *ON_A_CLUSTER, *TRACES, *LOGINS, *TRIALS, *RUN_BY, *CANNOT_RUN}
+DECLARED = {*WITHOUT_A_BROKER, *ON_A_STOPPED_STORE, *ON_A_CLUSTER, *TRACES, *LOGINS, *TRIALS, *RUN_BY}
 
 
 def inline_commands(name):

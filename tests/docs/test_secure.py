@@ -34,12 +34,12 @@ def expect_rules_of_ann(checkout, login=ANN):
     assert not may_publish(checkout, "-u ann -P guess", "plant/boiler")
 
 
-@LISTENERS.runs()
+@LISTENERS.runs("TLS", "Accept clients from other machines")
 def test_listeners(checkout):
-    certificate, settings, checking, broker, clients = LISTENERS["TLS"]
+    certificate, settings, broker, clients = LISTENERS["TLS"]
     checkout.run(certificate)
     checkout.write(settings, "corqtt.yml")
-    checkout.run(checking)
+    assert "listener: tls 127.0.0.1:8883" in checkout.run(f"{broker.text.strip()} --check")
     checkout.serve(broker)
     checkout.run(clients)
     checkout.run(*LISTENERS["Accept clients from other machines"])
@@ -50,12 +50,20 @@ def test_listeners(checkout):
     assert check(checkout, *LISTENERS["Several listeners"]).count("listener:") == 4
 
 
-@ACCESS.runs()
+@LISTENERS.runs("Topic rewriting")
+def test_old_firmware_keeps_its_layout(checkout):
+    settings, clients = LISTENERS["Topic rewriting"]
+    checkout.write(settings, "corqtt.yml")
+    checkout.serve(WITH_SETTINGS)
+    checkout.run(clients)
+    assert "evse/+kind/+id to cp/+id/+kind" in checkout.run(f"{WITH_SETTINGS} --check")
+
+
+@ACCESS.runs("First example", "Users file")
 def test_a_users_file(checkout):
-    broker, allowed, refused = ACCESS["First example"]
+    broker, clients = ACCESS["First example"]
     checkout.serve(broker)
-    checkout.run(allowed)
-    checkout.run(refused, fails="guess")
+    checkout.run(clients, fails="guess")
     checkout.run(ACCESS["Users file"][1], repeat="mosquitto_pub")
 
     checkout.write(*ACCESS["Anonymous clients"], "users.yml", append=True)
@@ -65,6 +73,29 @@ def test_a_users_file(checkout):
     assert may_publish(checkout, "-u bob -P change-me", "plant/bob/status")
     assert not may_publish(checkout, "-u bob -P change-me", "plant/ann/status")
     assert "(mid: 1): 0, 128" in checkout.run("mosquitto_sub -t 'public/#' -t 'plant/#' -E -d")
+
+
+@ACCESS.runs("Import users")
+def test_a_fleet_is_imported_and_keeps_its_ids(checkout):
+    devices, clients = ACCESS["Import users"]
+    checkout.write(*ACCESS["Roles"], "users.yml")
+    checkout.serve(ACCESS["First example"][0])
+    checkout.write(devices, "devices.csv")
+    log_in(checkout)
+    checkout.run(clients)
+
+    pump = '-i pump-2 -u pump-1 -P "$(password pump-1)"'
+    assert may_publish(checkout, pump, "plant/pump-1/state")
+    assert not may_publish(checkout, pump, "plant/pump-2/state")
+
+
+@ACCESS.runs("Who published")
+def test_a_subscriber_learns_who_has_published(checkout):
+    settings, clients = ACCESS["Who published"]
+    checkout.run(ACCESS["First example"][0].commands()[0].text)
+    checkout.write(settings, "corqtt.yml")
+    checkout.serve(WITH_SETTINGS)
+    checkout.run(clients)
 
 
 @SOURCES.runs("Redis")
@@ -131,6 +162,8 @@ def test_a_token_and_several_sources(checkout):
     expect_rules_of_ann(checkout, f"-u ann -P {token}")
     assert may_publish(checkout, "-u archive -P change-me", "plant/boiler")
     assert not may_publish(checkout, "-p 1884 -u archive -P change-me", "plant/boiler")
+    expect_rules_of_ann(checkout, f"-u {token}")
+    assert token not in checkout.broker.printed()
 
 
 @TENANTS.runs()
@@ -140,6 +173,11 @@ def test_tenants(checkout):
     log_in(checkout)
     for block in commands:
         checkout.run(block, repeat="tenants show")
+
+    pump = '-u pump -P "$(cat pump.password)"'
+    for command, is_admitted in (("suspend", False), ("resume", True), ("delete", False)):
+        checkout.run(f"corqtt ctl tenants {command} acme --yes")
+        assert may_publish(checkout, pump, "status") == is_admitted
 
 
 @LOGIN.runs("First login", "Log in from a shell", "Tokens", 'passwd "data/')

@@ -49,7 +49,7 @@ def running(name, *arguments, is_up):
 def nginx(folder, broker):
     """Yields where its clients connect."""
     (port,) = free_ports(1)
-    (block,) = Examples("reference/listeners.md")["proxy_pass"]
+    (block,) = Examples("load-balancer.md")["proxy_pass"]
     location = block.replace("127.0.0.1:1882", broker.endpoint.url_host).text
     (folder / "nginx.conf").write_text(NGINX.replace("PORT", str(port)).replace("LOCATION", location))
     with running("nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr", is_up=(folder / "nginx.pid").exists):
@@ -86,7 +86,7 @@ def haproxy(folder, broker, *, host=LOOPBACK, authority=None, bind_options="", c
 def haproxy_with_probed_port(folder, broker, host=LOOPBACK):
     """Yields the shipped port, and the manual's port for clients without a keep-alive."""
     (port,) = free_ports(1)
-    (block,) = Examples("load-balancer.md")["frontend mqtt-probed"]
+    (block,) = Examples("internals/details/load-balancer.md")["frontend mqtt-probed"]
     # before the shipped port, so that it is bound when that one answers
     frontend = block.replace(":8884", f"{host}:{port}").text
     with haproxy(folder, broker, host=host, change=lambda text: text.replace("listen mqtt", f"{frontend}\nlisten mqtt")) as front:
