@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an operator's event may cost. Each allowance quotes the words of docs/delivery-guarantees.md that it rests on."""
+"""What an operator's event may cost. Each allowance quotes docs/delivery-guarantees.md, or that page's details."""
 
 from differential.event_generator import WILL_ROW_MAX
 from differential.scenario import Connect, Crash, Drop

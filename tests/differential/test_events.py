@@ -18,8 +18,9 @@ SHOWN_PER_CAUSE = 4
 
 @pytest.mark.full
 def test_each_allowance_is_in_the_guarantees():
-    page = " ".join((ROOT / "docs/delivery-guarantees.md").read_text().split())
-    assert [quotation for quotation in QUOTATIONS.values() if quotation not in page] == []
+    paths = (ROOT / folder / "delivery-guarantees.md" for folder in ("docs", "docs/internals/details"))
+    text = " ".join(word for path in paths for word in path.read_text().split())
+    assert [quotation for quotation in QUOTATIONS.values() if quotation not in text] == []
 
 
 @pytest.mark.full
