@@ -16,7 +16,7 @@ from harness.namespaces import Namespaces
 
 TROUBLESHOOTING, OPERATIONS, CTL = Examples("troubleshooting.md"), Examples("operations.md"), Examples("ctl.md")
 MONITORING, CLUSTER, CONTAINERS = Examples("monitoring.md"), Examples("cluster.md"), Examples("containers.md")
-STORAGE, BACKUP, DAMAGE = Examples("storage.md"), Examples("backup.md"), Examples("damage.md")
+STORAGE, BACKUP = Examples("storage.md"), Examples("backup.md")
 
 OPERATIONS.run_by("Run under systemd", "hosts/test_package.py::test_the_package_takes_over_from_a_unit_that_was_installed_by_hand")
 OPERATIONS.cannot_run("dpkg -i", "the servers have no dpkg database; upgrade/test_rolling.py replaces their binaries in that order")
@@ -42,13 +42,12 @@ chmod -R go=rX package
 dpkg-deb --build package corqtt_1_all.deb"""
 
 
-@STORAGE.runs("Storage", "Embedded stores", "Offline tools")
-@DAMAGE.runs()
+@STORAGE.runs("Storage", "Embedded stores", "Damaged disks", "Offline tools")
 def test_a_queue_outlasts_a_restart_and_a_change_of_the_store(checkout):
     fill, take = STORAGE["Storage"]
     checkout.serve()
     checkout.run(fill)
-    checkout.run(*DAMAGE["Damaged disks"])
+    checkout.run(*STORAGE["Damaged disks"])
     checkout.broker.interrupt()
     for block in STORAGE["Offline tools"]:
         checkout.run(block)

@@ -101,7 +101,7 @@ class Node(Broker):
             return log.read()
 
     def has_left_its_full_disk(self):
-        """Whether the process has ended as docs/reference/storage.md says: with 1, naming the cause, and with its reserve taken."""
+        """Whether the process has ended as docs/internals/details/storage.md says: with 1, naming the cause, its reserve taken."""
         names_cause = "the store's disk is too full for any write: this node exits" in self._log_of_process()
         return names_cause and self.process.returncode == 1 and time.monotonic() < self.starved_at + EXIT_SECONDS
 
