@@ -16,7 +16,7 @@ from harness import V5, V311, certificates
 from harness.transport import LOOPBACK
 from harness.wire import CONNECT, PUBLISH
 
-MANUAL = Path(__file__).parents[2] / "docs" / "cloud-bridges.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "bridges.md"
 # protocol, the largest payload, messages and bytes a second, and where a device may publish
 SERVICES = {
     "aws": (V5, 128 << 10, 100, 512 << 10, "plant7/"),

@@ -6,13 +6,13 @@ with a backslash need no mark. The lines below it are its whole output, standard
 within a line, and a line of only `…` matches any number of lines. Blank lines and the widths of spaces are not compared.
 A ```sh block has only commands, and their output is not compared. In both, each command must succeed.
 
-    SPARKPLUG = Examples("sparkplug.md")
-    SPARKPLUG.cannot_run("docker run", "the tests have no Docker daemon")
-    SPARKPLUG.run_by("Upgrade", "upgrade/test_rolling.py::test_nodes_are_upgraded")
+    EVENTS = Examples("events.md")
+    EVENTS.cannot_run("docker run", "the tests have no Docker daemon")
+    EVENTS.run_by("Upgrade", "upgrade/test_rolling.py::test_nodes_are_upgraded")
 
-    @SPARKPLUG.runs("Sparkplug", "Access rules")
+    @EVENTS.runs("Sparkplug", "Access rules")
     def test_a_late_host_gets_the_certificates(checkout):
-        settings, broker, subscribe, publish = SPARKPLUG["Sparkplug"]
+        settings, broker, subscribe, publish = EVENTS["Sparkplug"]
         checkout.write(settings, "corqtt.yml")
         checkout.serve(broker)
         subscriber = checkout.start(subscribe)

@@ -19,15 +19,12 @@ from harness.receiver import Receiver
 OUTPUTS = Examples("outputs.md")
 WORKERS = Examples("workers.md")
 BRIDGES = Examples("bridges.md")
-CLOUDS = Examples("cloud-bridges.md")
 SINKS = Examples("sinks.md")
 KAFKA = Examples("kafka.md")
 EVENTS = Examples("events.md")
-SPARKPLUG = Examples("sparkplug.md")
-DEAD_LETTERS = Examples("dead-letters.md")
 
 
-@OUTPUTS.runs()
+@OUTPUTS.runs("First example")
 def test_a_full_output_refuses_and_keeps_what_it_has(checkout):
     settings, commands = OUTPUTS["First example"]
     checkout.write(settings, "corqtt.yml")
@@ -41,16 +38,16 @@ def test_a_full_output_refuses_and_keeps_what_it_has(checkout):
     checkout.wait_until("! corqtt ctl outputs | grep webhook/backend")
 
 
-@WORKERS.runs()
+@WORKERS.runs("First example", "Declare a group")
 def test_workers_share_a_backlog(checkout):
     checkout.serve()
     for block in WORKERS["First example"]:
         checkout.run(block)
-    settings, broker, clients = WORKERS["Declare a group"]
+    settings, clients = WORKERS["Declare a group"]
     checkout.write(settings, "corqtt.yml")
-    checkout.serve(broker)
+    checkout.serve(WITH_SETTINGS)
     checkout.run(clients)
-    for block in (*WORKERS["How much a worker holds"], *WORKERS["Keep the order"]):
+    for block in (*WORKERS["Jobs that fail"], *WORKERS["How much a worker holds"], *WORKERS["Keep the order"]):
         check(checkout, block)
 
 
@@ -62,10 +59,10 @@ def start_remote(checkout):
 
 @BRIDGES.runs()
 def test_a_bridge(checkout):
-    _, settings, broker, clients = BRIDGES["First example"]
+    _, settings, clients = BRIDGES["First example"]
     remote = start_remote(checkout)
     checkout.write(settings, "corqtt.yml")
-    checkout.serve(broker)
+    checkout.serve(WITH_SETTINGS)
     checkout.run(clients, repeat="ctl bridges")
     remote.interrupt()
     checkout.run(*BRIDGES["Monitoring"], repeat="ctl bridges")
@@ -75,25 +72,21 @@ def test_a_bridge(checkout):
     assert "hub.example.org:8883" in check(checkout, *BRIDGES["Connect over the internet"])
 
 
-@CLOUDS.runs()
 def test_the_bridges_to_cloud_services_pass_the_check(checkout):
-    aws, command, *azure = CLOUDS.blocks
     supply(checkout, {"AmazonRootCA1.pem": "ca.pem", "device.pem.crt": "client.pem", "private.pem.key": "client.key"})
-    checkout.write(aws, "corqtt.yml")
-    checkout.run(command)
     supply(checkout, {"plant-7.pem": "client.pem", "plant-7.key": "client.key"})
-    for settings in azure:
+    for settings in BRIDGES["Cloud services"]:
         assert "rules: 1 out, 1 in" in check(checkout, settings)
 
 
 @SINKS.runs()
 def test_from_a_sensor_to_a_query(checkout):
     start_postgres(checkout)
-    tables, database, settings, broker, query, trial = SINKS["From a sensor to a query"]
+    tables, database, settings, query, trial = SINKS["From a sensor to a query"]
     checkout.write(tables, "readings.sql")
     checkout.run(database)
     checkout.write(settings, "corqtt.yml")
-    checkout.serve(broker)
+    checkout.serve(WITH_SETTINGS)
     checkout.run("corqtt ctl sinks --wait")
     checkout.run(query, repeat="psql")
     checkout.run(trial)
@@ -108,16 +101,16 @@ def test_the_kafka_bridge(checkout):
     with checkout.inside():
         kafka = checkout.enter_context(contextlib.closing(Kafka()))
         checkout.enter_context(forwarded(9092, kafka.ports["PLAINTEXT"]))
-    bridge, settings, broker, records = KAFKA["First example"]
+    bridge, settings, records = KAFKA["First example"]
     checkout.write(bridge, "bridge.yml")
     checkout.write(settings, "corqtt.yml")
-    checkout.serve(broker)
+    checkout.serve(WITH_SETTINGS)
     checkout.run(records, repeat="kcat")
 
     route, raw_record = KAFKA["Routes"]
     checkout.write(*KAFKA["Rules"], "bridge.yml", append=True)
     checkout.write(route, "bridge.yml", append=True)
-    checkout.serve(broker)
+    checkout.serve(WITH_SETTINGS)
     checkout.run(raw_record, repeat="kcat")
 
     supply(checkout, {name: name for name in ("ca.pem", "client.pem", "client.key")})
@@ -151,27 +144,27 @@ def test_a_webhook(checkout):
     checkout.run(commands, repeat="ctl webhooks")
 
 
-@SPARKPLUG.runs()
+@EVENTS.runs("Sparkplug")
 def test_a_late_host_gets_the_births(checkout):
-    settings, broker, edge_node, host = SPARKPLUG["First example"]
+    settings, edge_node, host, user, forget = EVENTS["Sparkplug"]
     checkout.write(settings, "corqtt.yml")
-    checkout.serve(broker)
+    checkout.serve(WITH_SETTINGS)
     checkout.run(edge_node)
     checkout.run(host)
-    checkout.run(*SPARKPLUG["Forget a device"])
+    checkout.run(forget)
     assert "DBIRTH" not in checkout.run("corqtt ctl retained '$sparkplug/#'")
 
     checkout.run("mosquitto_pub -t spBv1.0/office/NBIRTH/door -m 'metrics of the door' -q 1")
-    checkout.run(*SPARKPLUG["Access"])
+    checkout.run(user)
     checkout.serve(f"{WITH_SETTINGS} --auth-way=username --auth-ds=file --auth-path=users.yml")
     # mosquitto_sub ends with 27 at its timeout
     copies = checkout.run("mosquitto_sub -u scada -P change-me -t '$sparkplug/#' -W 1 2>/dev/null || [ $? = 27 ]")
     assert copies == "metrics of line1\n"
 
 
-@DEAD_LETTERS.runs()
+@OUTPUTS.runs("Dead letters")
 def test_a_dead_letter_is_sent_again(checkout):
-    settings, listing, resend = DEAD_LETTERS["First example"]
+    settings, listing, resend = OUTPUTS["Dead letters"]
     start_remote(checkout)
     subscribe = "mosquitto_sub -p 1884 -i archive -c -q 1 -t sensors/camera"
     checkout.run(f"{subscribe} -E")

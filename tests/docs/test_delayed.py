@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The examples of "Delayed publishing" work as written."""
+"""The examples of delayed messages work as written."""
 
 import sys
 from pathlib import Path
@@ -9,22 +9,23 @@ import pytest
 from docs.examples import Examples
 from docs.prerequisites import log_in
 
-DELAYED = Examples("delayed.md")
+WORKERS = Examples("workers.md")
 
 
 @pytest.mark.full
-@DELAYED.runs("First example", "List and cancel")
+@WORKERS.runs("Delayed publishing")
 def test_a_message_comes_later_unless_it_is_cancelled(checkout):
+    lamp, cancel = WORKERS["Delayed publishing"]
     checkout.serve()
-    checkout.run(*DELAYED["First example"])
+    checkout.run(lamp)
     log_in(checkout)
-    checkout.run(*DELAYED["List and cancel"])
+    checkout.run(cancel)
 
 
 @pytest.mark.full
-@DELAYED.runs("Retry a job later")
+@WORKERS.runs("Retry a job later")
 def test_a_paho_worker_retries_its_job(checkout):
-    program, start, job = DELAYED["Retry a job later"]
+    program, start, job = WORKERS["Retry a job later"]
     checkout.serve()
     checkout.write(program, "worker.py")
     # the tests' interpreter has paho
