@@ -103,3 +103,16 @@ def test_a_tenant_has_its_own_messages_and_its_quota_counts_them(site):
     api.delete("/api/v1/tenants/acme")
     await_waiting(site, 1)
     assert [row["payload"] for row in listed(site)] == ["None"]
+
+
+def test_the_tenant_that_fills_the_room_leaves_some_for_the_others(new_site, size):
+    site = new_site(size, blocks={"mqtt": {"limits": {"queued-bytes": 1 << 20}}})
+    for tenant in ("acme", "bolt"):
+        put(site.nodes[0], tenant, token=operator().token)
+    message = (DAY, "late", bytes(1000))
+    assert set(offer(site.client(0, "device", "acme"), [message] * 400)) == {0, QUOTA_EXCEEDED}
+    for tenant in ("bolt", None):
+        schedule(site.client(0, "device", tenant), [message] * 3)
+    assert offer(site.client(0, "device", "acme"), [message]) == [QUOTA_EXCEEDED]
+    site.api().delete(ROUTE, filter="#", tenant="acme")
+    schedule(site.client(0, "device", "acme"), [message] * 100)

@@ -106,6 +106,13 @@ def test_a_bad_delay_is_refused_and_why_names_it(spawn):
     assert broker.metric(WAITING) == 0
 
 
+@pytest.mark.parametrize("qos", [1, 2])
+def test_a_bad_delay_closes_a_connection_of_mqtt_3_without_an_acknowledgement(broker, qos):
+    wire, _ = opened(broker, V311)
+    wire.send(publish(V311, "$delayed/soon/a", b"", qos=qos, pid=1))
+    wire.expect_closed()
+
+
 def test_rules_judge_the_real_topic(spawn, tmp_path):
     users = {"ann": {"password": "x", "acl": {"own/#": 3, "$delayed/#": 3}}, "bob": {"password": "x", "acl": {"own/#": 3}}}
     (tmp_path / "users.yml").write_text(yaml.safe_dump({"password-hash": 0, "users": users}))

@@ -1,8 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the delayed messages of all shards take, and their limit.
+//! What the delayed messages of all shards take, and their limit. Tenants share it as they share an output.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+
+use compact_str::CompactString;
+use corqtt_port::locks::lock;
+
+use crate::outputs::{Fill, Level};
 
 /// A number of messages, and their size with what each takes in its queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,6 +24,9 @@ pub struct DelayedUsage {
     bytes: AtomicU64,
     bytes_max: AtomicU64,
     published: AtomicU64,
+    /// The part of `bytes` that tenants have, in all and by namespace.
+    tenants_bytes: AtomicU64,
+    by_tenant: Mutex<BTreeMap<CompactString, u64>>,
 }
 
 impl DelayedUsage {
@@ -38,8 +48,17 @@ impl DelayedUsage {
         self.published.load(Relaxed)
     }
 
-    pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        !(1..self.bytes() + bytes).contains(&self.bytes_max())
+    /// `namespace` is empty outside the tenants.
+    pub(crate) fn has_room(&self, namespace: &str, bytes: u64) -> bool {
+        let (used, limit) = (self.bytes() + bytes, self.bytes_max());
+        let (fill, of_tenants) = (Fill { used, limit }, self.tenants_bytes.load(Relaxed));
+        let level = match (namespace, used.saturating_sub(of_tenants)) {
+            _ if limit == 0 => Level::Open,
+            ("", own) if own >= of_tenants => fill.plain_level(),
+            ("", own) => fill.tenant_level(own),
+            _ => fill.tenant_level(lock(&self.by_tenant).get(namespace).unwrap_or(&0) + bytes),
+        };
+        level != Level::Full
     }
 
     pub(crate) fn set_bytes_max(&self, bytes: u64) {
@@ -47,10 +66,21 @@ impl DelayedUsage {
     }
 
     /// Follows a change of one queue.
-    pub(crate) fn resize(&self, before: Size, after: Size) {
-        if before != after {
-            (self.count).fetch_add(after.count.wrapping_sub(before.count), Relaxed);
-            (self.bytes).fetch_add(after.bytes.wrapping_sub(before.bytes), Relaxed);
+    pub(crate) fn resize(&self, namespace: &str, before: Size, after: Size) {
+        if before == after {
+            return;
+        }
+        let growth = after.bytes.wrapping_sub(before.bytes);
+        (self.count).fetch_add(after.count.wrapping_sub(before.count), Relaxed);
+        self.bytes.fetch_add(growth, Relaxed);
+        if !namespace.is_empty() {
+            self.tenants_bytes.fetch_add(growth, Relaxed);
+            let mut by_tenant = lock(&self.by_tenant);
+            let own = by_tenant.entry(namespace.into()).or_default();
+            *own = own.wrapping_add(growth);
+            if *own == 0 {
+                by_tenant.remove(namespace);
+            }
         }
     }
 

@@ -15,6 +15,7 @@ pub use self::chunk::{Chunk, list_message};
 pub use self::directory::{Lane, Layout, Size, Spool};
 pub use self::exporters::{Exporters, Ledger, LedgerChanges, LedgerRow, Outlet, RowId};
 pub use self::output::{Output, OutputKind, Terms};
+pub(crate) use self::pressure::Fill;
 pub use self::pressure::{Level, Pressure};
 pub(crate) use self::table::Room;
 pub use self::table::{OutputLimits, Outputs};

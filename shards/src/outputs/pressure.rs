@@ -59,9 +59,9 @@ impl Pressure {
 
 /// The bytes of a queue, and its limit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Fill {
-    pub(super) used: u64,
-    pub(super) limit: u64,
+pub(crate) struct Fill {
+    pub(crate) used: u64,
+    pub(crate) limit: u64,
 }
 
 impl Fill {
@@ -78,7 +78,7 @@ impl Fill {
         self.used > self.limit / COUNTED_PART
     }
 
-    pub(super) const fn plain_level(self) -> Level {
+    pub(crate) const fn plain_level(self) -> Level {
         match self.free() {
             0 => Level::Full,
             free if free <= self.limit / 10 => Level::Tight,
@@ -87,7 +87,7 @@ impl Fill {
     }
 
     /// For a tenant that has `own` of the bytes. A refusal can come late, so those who have little may go beyond the limit.
-    pub(super) fn tenant_level(self, own: u64) -> Level {
+    pub(crate) fn tenant_level(self, own: u64) -> Level {
         let free = self.free();
         if own / FULL_TIMES >= free.max(self.limit / LITTLE_PART)
             || self.used >= self.limit + self.limit / BEYOND_PART

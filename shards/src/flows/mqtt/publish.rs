@@ -116,7 +116,14 @@ impl Shard {
         mut received: Received<'_>,
     ) {
         let Ok((_, real)) = Delay::split_at(written.as_str(), wall_ms()) else {
-            return self.refuse_publish(slot, publish, written, ReasonCode::TOPIC_NAME_INVALID);
+            let why = "a topic below $delayed/ without a valid delay";
+            return self.refuse_delayed(
+                slot,
+                publish,
+                written,
+                ReasonCode::TOPIC_NAME_INVALID,
+                why,
+            );
         };
         received.is_delayed = true;
         let (session, topic) = (self.connections[slot].session, TopicName::trusted(&real));

@@ -112,11 +112,24 @@ impl Shard {
                 "a delayed message while a node of the cluster runs release 0.6.0",
             ),
         };
+        self.refuse_delayed(slot, publish, TopicName::trusted(&written), reason, why);
+    }
+
+    /// Refuses a PUBLISH below `$delayed/`. `why` is for the log.
+    #[cold]
+    pub(crate) fn refuse_delayed(
+        &mut self,
+        slot: ConnectionSlot,
+        publish: &Publish<'_>,
+        written: TopicName<'_>,
+        reason: ReasonCode,
+        why: &'static str,
+    ) {
         if publish.qos == QoS::AtMostOnce || self.connections[slot].version.is_v5() {
-            return self.refuse_publish(slot, publish, TopicName::trusted(&written), reason);
+            return self.refuse_publish(slot, publish, written, reason);
         }
-        // [MQTT-4.8.0-2] an acknowledgement would lose a message that can be stored later
-        self.publish_refused(session, &written, reason);
+        // [MQTT-4.8.0-2] before 5.0 there is no way to refuse but to close without an acknowledgement
+        self.publish_refused(self.connections[slot].session, written.as_str(), reason);
         self.violation(slot, reason, why);
     }
 
@@ -217,13 +230,14 @@ impl Shard {
         let outgoing = &mut Outgoing::new(entry.stored(&encoded), &mut frame);
         let bytes = outgoing.message().size();
         self.budget.spend(2 + (bytes / BYTES_PER_WORK) as i64);
-        if !self.has_room_for_delayed(bytes) {
+        let own = namespace::split_topic(offer.message.topic.as_str()).0;
+        let own = own.unwrap_or_default();
+        if !self.has_room_for_delayed(own, bytes) {
             return Err(NotStored::NoRoom);
         }
-        let own = namespace::split_topic(offer.message.topic.as_str()).0;
         let level = entry.schedule.first_level();
         let turn = entry.turn(level);
-        let queue = self.delay_queue_for(&(own.unwrap_or_default().into(), level), turn);
+        let queue = self.delay_queue_for(&(own.into(), level), turn);
         if offer.needs_claim && !self.delayed.is_claimed(queue) {
             return Err(NotStored::Unclaimed);
         }

@@ -29,9 +29,9 @@ impl Shard {
         !self.cluster.is_on() || self.cluster.replica().has_delay_queues()
     }
 
-    pub(super) fn has_room_for_delayed(&self, bytes: usize) -> bool {
+    pub(super) fn has_room_for_delayed(&self, namespace: &str, bytes: usize) -> bool {
         let is_in_memory = !self.persistence.pager().is_on();
-        self.node.delayed().has_room(bytes as u64)
+        self.node.delayed().has_room(namespace, bytes as u64)
             && !(is_in_memory && self.limits.is_memory_full())
             && !self.persistence.is_full()
             && !self.persistence.is_stalled()
@@ -85,9 +85,11 @@ impl Shard {
 
     /// Takes a session that ends or has moved out of the table, if it is a delay queue.
     pub(crate) fn detach_delay_queue(&mut self, session: SessionSlot) {
-        if self.sessions[session].session.is_delay_queue() {
+        if self.sessions[session].session.is_delay_queue()
+            && let Some((own, _)) = self.delayed.place(session).cloned()
+        {
             let before = self.delayed.remove(session);
-            self.node.delayed().resize(before, Size::default());
+            self.node.delayed().resize(&own, before, Size::default());
         }
     }
 
@@ -148,7 +150,7 @@ impl Shard {
     }
 
     fn measure_delay_queue(&mut self, session: SessionSlot) {
-        let Some(&(_, level)) = self.delayed.place(session) else {
+        let Some((own, level)) = self.delayed.place(session).cloned() else {
             return;
         };
         let state = &self.sessions[session].session;
@@ -166,7 +168,7 @@ impl Shard {
             (state.peek(0)).map_or_else(known, |first| Entry::turn_of(first.message, level))
         });
         let before = self.delayed.update(session, first, size);
-        self.node.delayed().resize(before, size);
+        self.node.delayed().resize(&own, before, size);
     }
 
     /// Reads a queue's pages until it has one with a message that does not leave soon. Forgets them if no message does.
