@@ -61,8 +61,7 @@ def memory(asked: argparse.Namespace) -> Figures:
             yield resident("without messages")
             fill(broker, asked.messages)
             yield Figure("waiting messages", broker.metric(WAITING), "=", asked.messages)
-            # the store's write buffers, which `memory-max` sizes, are full now
-            yield resident("when the last is acknowledged")._replace(relation=None)
+            yield Figure("resident MiB at the peak", resident_bytes(broker.process.pid, "VmHWM") >> 20, "<", MEMORY_MIB_MAX)
             time.sleep(REST_SECONDS)
             yield resident("while they wait")
             broker.stop()

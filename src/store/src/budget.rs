@@ -94,8 +94,9 @@ impl Budget {
     }
 
     /// The limit for fjall's active memtables together. Sealed ones take a few times as much, and fjall undercounts small rows.
+    /// Larger ones save no CPU time, and only a tenth of the writes.
     pub(crate) fn memtable_bytes(self) -> u64 {
-        (self.bytes / 6).clamp(MIB, 128 * MIB)
+        (self.bytes / 6).clamp(MIB, 16 * MIB)
     }
 
     /// The size of the buffer of commits that can be replayed to Redis. With `appendfsync everysec`, a crash of Redis may
