@@ -16,41 +16,40 @@ use crate::{Session, View};
 
 /// The memory of a rewritten filter without its text.
 const FILTER_BYTES: usize = 48;
-/// A larger buffer is freed after its message.
-const MEMO_BYTES_MAX: usize = 512;
+/// The memo of a longer topic is freed after its message.
+const MEMO_BYTES_MAX: usize = 256;
 
 /// The last topic of one direction with its rewritten form, since most clients repeat their topics.
 #[derive(Debug, Default)]
 pub struct TopicMemo {
-    /// The topic, and behind it the rewritten form if there is one.
-    text: String,
-    topic_bytes: usize,
+    topic: String,
+    /// Empty if the topic stays as it is.
+    rewritten: String,
 }
 
 impl TopicMemo {
     #[inline]
     fn is_of(&self, topic: &str) -> bool {
-        self.text.as_bytes().get(..self.topic_bytes) == Some(topic.as_bytes())
+        self.topic == topic
     }
 
+    /// Returns the empty buffer for the rewritten form.
     fn begin(&mut self, topic: &str) -> &mut String {
-        self.text.clear();
-        self.text.push_str(topic);
-        self.topic_bytes = topic.len();
-        &mut self.text
+        topic.clone_into(&mut self.topic);
+        self.rewritten.clear();
+        &mut self.rewritten
     }
 
     /// `None`: the topic stays as it is.
     #[inline]
     #[must_use]
     pub fn rewritten(&self) -> Option<TopicName<'_>> {
-        let text = self.text.get(self.topic_bytes..)?;
-        (!text.is_empty()).then(|| TopicName::trusted(text))
+        (!self.rewritten.is_empty()).then(|| TopicName::trusted(&self.rewritten))
     }
 
     #[inline]
     pub(crate) fn free_if_large(&mut self) {
-        if self.text.capacity() > MEMO_BYTES_MAX {
+        if self.topic.capacity() > MEMO_BYTES_MAX {
             *self = Self::default();
         }
     }
@@ -136,7 +135,7 @@ impl Rewriting {
             .is_some_and(|rewrites| rewrites.push_for_client(topic, text))
             && self.filters.match_topic(topic, text);
         if !is_rewritten {
-            text.truncate(topic.len());
+            text.clear();
         }
     }
 
