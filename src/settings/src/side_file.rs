@@ -142,7 +142,13 @@ pub fn padding_hint(secret: &str) -> Option<&'static str> {
 
 /// As [`read_text`], for YAML, whose comments may have any bytes.
 pub fn read_yaml(path: &Path) -> io::Result<String> {
-    Ok(Text::decode(&read_bytes(path)?).yaml()?.into_owned())
+    let bytes = match String::from_utf8(read_bytes(path)?) {
+        // a large file is not copied
+        Ok(text) if !text.starts_with('\u{feff}') => return Ok(text),
+        Ok(text) => text.into_bytes(),
+        Err(error) => error.into_bytes(),
+    };
+    Ok(Text::decode(&bytes).yaml()?.into_owned())
 }
 
 /// As [`read_text`], for PEM, which may have any bytes between its sections.
@@ -165,8 +171,8 @@ pub fn read_lines(path: &Path, is_comment: fn(&str) -> bool) -> io::Result<Vec<(
 /// # Errors
 /// The file cannot be read, or is larger than 64 MiB.
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
     let file = std::fs::File::open(path)?;
+    let mut bytes = Vec::with_capacity(file.metadata()?.len().min(FILE_BYTES_MAX) as usize + 1);
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other("it is larger than 64 MiB"));

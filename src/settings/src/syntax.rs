@@ -8,6 +8,8 @@ use std::collections::{HashMap, HashSet};
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput, Tag};
 
+use super::text::all_lines;
+
 /// The deepest nesting of blocks and lists that is accepted. The settings need five levels.
 const DEPTH_MAX: usize = 16;
 /// Anchors and aliases may copy this many nodes, plus one for each byte of the file, up to `COPIED_NODES_MAX`.
@@ -125,7 +127,7 @@ pub(super) fn line_of_value_with(text: &str, wanted: char) -> Option<usize> {
         Event::Scalar(value, ..) if value.contains(wanted) => Some(span.start.line()),
         _ => None,
     })?;
-    let mut lines = text.lines().skip(first - 1);
+    let mut lines = all_lines(text).skip(first - 1);
     Some(first + lines.position(|line| line.contains(wanted)).unwrap_or(0))
 }
 

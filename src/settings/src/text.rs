@@ -143,6 +143,7 @@ mod tests {
             (b"a: b#\xfc", 1),
             (b"a: 'b\n  # \xfc'", 2),
             (b"a: |\n  # \xfc\n", 2),
+            (b"a: 1\rb: 'c\r  \xfc'", 3),
         ];
         for &(bytes, line) in table {
             assert_refused(Text::decode(bytes).yaml().map(drop), line, bytes);
