@@ -13,7 +13,7 @@
 # takes true or false; flag --comqtt-api
 #comqtt-api: false
 
-# number of shards, the threads that serve clients; at most 64
+# number of shards, the threads that serve clients; it may change between restarts
 # takes a whole number from 1 to 64; flag --shards; default: one per usable CPU, less one in cluster mode
 #shards:
 
@@ -151,7 +151,7 @@ mqtt:
         # oldest TLS version accepted
         # takes 1.2, 1.3
         #min-version: 1.2
-        # PEM file with revoked client certificates
+        # PEM file with revocation lists for client certificates
         # takes a path; default: none
         #crl:
         # as mqtt.tls.max-record-bytes
@@ -186,7 +186,7 @@ mqtt:
       # refuse a client whose login or certificate names no tenant
       # takes true or false
       #require-tenant: false
-      # Origins of browsers that may use WebSocket here
+      # Origins of browsers that may use WebSocket here; also * and null
       # takes a list of texts; default: none
       #allowed-origins:
       #rewrite:
@@ -315,7 +315,7 @@ mqtt:
     # takes a block of keys with texts; default: about two seconds of each member's work
     #windows:
     # attempts after which a job that keeps coming back from members is a dead letter, if other jobs succeed;
-    # 0 = no limit
+    # at least 5, or 0 for no limit
     # takes a whole number from 0 to 65535
     #max-attempts: 20
     # max-attempts of groups by their names, where it differs

@@ -15,7 +15,7 @@ use corqtt_embedded::{Builder, Hooks};
 use corqtt_platform::notify::{Notifier, SERVING};
 use corqtt_platform::signals::Signals;
 use corqtt_platform::{ending, logging, memory, signals};
-use corqtt_settings::args::{self, Args};
+use corqtt_settings::args::{self, Args, HelpForm};
 use corqtt_settings::reload::{self, Outcome, watch};
 use corqtt_settings::{self as settings, Program, Settings};
 use corqtt_store as store;
@@ -58,7 +58,12 @@ pub fn main_of(builder: Builder, edges: Edges) -> ExitCode {
         return print(recover::HELP, 0);
     }
     if args.help {
-        return print(&settings::help(), 0);
+        let text = match args.help_form {
+            HelpForm::Flags => settings::help(),
+            HelpForm::Yaml => settings::reference(),
+            HelpForm::Markdown => settings::manual(),
+        };
+        return print(&text, 0);
     }
     if args.version {
         return print(&version(), 0);

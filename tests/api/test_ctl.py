@@ -303,7 +303,7 @@ def test_bash_completes_each_command_of_the_manual(tmp_path):
     script = ctl.run("completion", "bash").stdout
     script += 'COMP_WORDS=(corqtt ctl ""); COMP_CWORD=2; _corqtt corqtt "" ctl; echo "${COMPREPLY[@]}"'
     offered = subprocess.run(["bash"], input=script, capture_output=True, text=True, check=True).stdout.split()
-    documented = set(re.findall(r"`([a-z-]+)[ `]", (ROOT / "docs/ctl.md").read_text()))
+    documented = set(re.findall(r"(?m)^\| `([a-z-]+)`", (ROOT / "docs/reference/commands.md").read_text()))
     commands = {word for word in offered if not word.startswith("-")} - {"help", "completion"}
     assert len(commands) == 30
     assert commands <= documented

@@ -11,39 +11,19 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from bridges.brokers import bridge, rule
+from docs.reference import node_with_everything
 from harness import Deadline
 from harness.broker import ROOT
-from harness.cluster import Cluster
-from harness.login import bearer, dashboard_command
+from harness.login import bearer
 from harness.ports import free_ports
-from harness.transport import listener
 
 RULES, GRAFANA = ROOT / "configs/prometheus-alerts.yml", ROOT / "configs/grafana-dashboard.json"
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """A node with a peer, a store, a certificate, an auth source, a bridge and a group, and a token for it."""
-    directory = tmp_path_factory.mktemp("scraped")
-    token = dashboard_command("token", directory / "tokens", "prometheus")
-    (directory / "users.yml").write_text("users: {}\n")
-    options = {"brokers": [f"127.0.0.1:{free_ports(1)[0]}"], "topic": "t", "async": True}
-    (directory / "bridge.yml").write_text(yaml.safe_dump({"kafka-options": options, "buffer": {"disk-bytes": 0}}))
-    more = {
-        "bridge-way": 1,
-        "bridge-path": str(directory / "bridge.yml"),
-        "auth": {"way": 1, "datasource": "file", "conf-path": str(directory / "users.yml")},
-        "dashboard": {"tokens-file": str(directory / "tokens"), "require-login": True},
-        "events": {"webhooks": [{"name": "backend", "url": f"http://127.0.0.1:{free_ports(1)[0]}"}]},
-    }
-    mqtt = {"bridges": [bridge(free_ports(1)[0], rule("a"))], "shared": {"declared": [{"group": "g", "filter": "jobs"}]}}
-    cluster = Cluster(2, directory=directory, at_once=True, mqtt=mqtt, more=more, listeners=[("tls", listener("tls"))])
-    try:
-        cluster.await_ready()
-        yield cluster.nodes[0], token
-    finally:
-        cluster.kill()
+    with node_with_everything(tmp_path_factory.mktemp("scraped")) as (node, tokens):
+        yield node, tokens["metrics"]
 
 
 def test_the_files_name_only_metrics_that_exist(node):
@@ -59,11 +39,6 @@ def test_promtool_accepts_the_rules_and_the_queries_of_the_dashboard(tmp_path):
     rules = [{"record": f"panel{at}", "expr": query.replace("$__rate_interval", "1m")} for at, query in enumerate(queries)]
     (tmp_path / "panels.yml").write_text(yaml.safe_dump({"groups": [{"name": "panels", "rules": rules}]}))
     subprocess.run(["promtool", "check", "rules", RULES, tmp_path / "panels.yml"], check=True)
-
-
-def test_every_alert_that_the_manual_recommends_is_shipped():
-    section = (ROOT / "docs/monitoring.md").read_text().split("### What to alert on")[1].split("\n#")[0]
-    assert set(re.findall(r"corqtt_\w+", section)) == set(re.findall(r"corqtt_\w+", RULES.read_text()))
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 //!
 //! A row has the cause's name, its class ([`Unit`]), the sentences of `corqtt ctl status` and `corqtt ctl why`, and the
 //! [`DropReason`]s that it explains, each with its label in metrics. The table is in this crate because no lower one drops
-//! messages. Tests hold the manual and the alert rules to it.
+//! messages. Tests hold the alert rules to it, and `scripts/reference.sh` makes `docs/reference/causes.md` of it.
 
 const FIVE_MINUTES_MS: u64 = 300_000;
 const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -100,13 +100,14 @@ pub struct Explanation {
 
 macro_rules! causes {
     ($(
+        $(#[$when:meta])*
         $cause:ident $name:literal, $unit:ident, $threshold:expr, $meaning:literal, $next_step:literal
         $(, $(#[$doc:meta])* $reason:ident = $label:literal)*;
     )*) => {
         /// In the order in which operators are told.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Cause {
-            $($cause,)*
+            $($(#[$when])* $cause,)*
         }
 
         impl Cause {
@@ -312,6 +313,7 @@ causes! {
     ConnectionLost "connection-lost", Disconnects, PerClient(5),
         "the client's connection keeps breaking",
         "check whether the client crashes, and the network and the idle timeouts on its way";
+    /// Only connections that last less than 10 s count.
     ReconnectLoop "reconnect-loop", Disconnects, PerClient(15),
         "the client connects and disconnects again and again",
         "have it keep one connection open, instead of opening one for each message";
@@ -419,24 +421,30 @@ causes! {
         "none is needed",
         WillSuperseded = "will-superseded";
 
+    /// While it has acknowledged nothing for 10 s.
     NoAcknowledgements "no-acknowledgements", Waiting, Once,
         "the subscriber is connected, and acknowledges nothing",
         "check whether its message handler hangs, or forgets to acknowledge";
+    /// While 100 messages or more wait, and would take it over 10 s.
     Backlog "backlog", Waiting, Once,
         "the subscriber reads or acknowledges more slowly than messages arrive",
         "speed it up, or spread its work over a shared subscription";
+    /// While a session is offline with 100 messages or more.
     OfflineQueues "offline-queues", Waiting, Once,
         "the sessions are offline, and may be abandoned, as when a device takes a new client id at each start",
         "give each device a fixed id, and end the sessions that will not return with corqtt ctl sessions prune --offline-for 7d";
+    /// From a sixth of `ack-timeout` on.
     JobHeld "job-held", Clients, Once,
         "the worker has held a job for a long time, and will be disconnected at mqtt.shared.ack-timeout",
         "check whether it hangs or forgets to acknowledge, or raise that timeout if jobs take so long";
     MemberAtQos0 "member-at-qos-0", Clients, Once,
         "the worker has joined a declared group with QoS 0, so it gets none of the group's QoS 1 and 2 messages",
         "subscribe with QoS 1, or look at the backlog with corqtt ctl groups NAME --backlog";
+    /// While 64 KiB wait behind its socket.
     SocketFull "socket-full", Clients, Once,
         "the subscriber reads slowly or not at all, and its socket is full",
         "check whether its message handler hangs, and its network";
+    /// The check looks at 32 filters of the clients that connected last.
     MistypedFilter "mistyped-filter", Clients, Once,
         "the subscriber has got nothing, and its filter nearly matches a topic that is published",
         "correct the filter or the publisher's topic; case, spaces and every slash count";
@@ -496,23 +504,16 @@ mod tests {
     }
 
     #[test]
-    fn each_reason_has_its_own_label_which_the_manual_lists() {
-        let manual = include_str!("../../../docs/reference/monitoring.md");
-        let (_, section) = manual.split_once("## Dropped messages").expect("a section");
+    fn each_reason_has_its_own_label() {
         for reason in DropReason::ALL {
-            let label = reason.label();
-            assert_eq!(DropReason::labelled(label), Some(*reason));
-            assert!(section.contains(&format!("`{label}`")), "{label}");
+            assert_eq!(DropReason::labelled(reason.label()), Some(*reason));
         }
     }
 
     #[test]
-    fn each_cause_has_its_own_name_which_the_manual_lists() {
-        let manual = include_str!("../../../docs/troubleshooting.md");
+    fn each_cause_has_its_own_name() {
         for cause in Cause::ALL {
-            let name = cause.explanation().name;
-            assert_eq!(Cause::named(name), Some(*cause));
-            assert!(manual.contains(&format!("`{name}`")), "{name}");
+            assert_eq!(Cause::named(cause.explanation().name), Some(*cause));
         }
     }
 }

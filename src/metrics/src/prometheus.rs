@@ -86,8 +86,8 @@ fn comqtts(node: &Overall) -> [(&'static str, Kind, &'static str, u64); 17] {
         ("messages_sent", Counter, "PUBLISH packets to clients since start", node.messages_sent),
         ("messages_dropped", Counter, "messages dropped since start", node.messages_dropped),
         ("retained", Gauge, "retained messages", node.retained),
-        ("inflight", Gauge, "messages begun and not acknowledged to the end", node.inflight),
-        ("inflight_dropped", Gauge, "those whose session ended first, since start", node.inflight_dropped),
+        ("inflight", Gauge, "QoS 1 and 2 messages that were sent and are not fully acknowledged", node.inflight),
+        ("inflight_dropped", Gauge, "messages in flight whose session ended first, since start", node.inflight_dropped),
         ("subscriptions", Gauge, "subscriptions", node.subscriptions),
         ("packets_received", Counter, "packets of clients since start", node.packets_received),
         ("packets_sent", Counter, "packets to clients since start", node.packets_sent),
@@ -108,7 +108,7 @@ fn of_process(page: &mut Page, overall: &Overall, process: OfProcess) {
             process.log_lines_dropped),
         ("corqtt_http_connections_evicted_total", Counter, "HTTP connections closed to make room for newer ones",
             process.http_evicted),
-        ("corqtt_connections_max", Gauge, "connections that there may be, 0: no limit", process.maxima.connections),
+        ("corqtt_connections_max", Gauge, "the limit on connections in force; 0: no limit", process.maxima.connections),
         ("corqtt_memory_max_bytes", Gauge, "memory-max, which corqtt_held_bytes of all shards count against, 0: no limit",
             process.maxima.memory_bytes),
     ];
@@ -133,10 +133,10 @@ fn of_process(page: &mut Page, overall: &Overall, process: OfProcess) {
 pub fn of_auth(auth: &corqtt_auth::Metrics) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_auth_logins_total";
-    let help = "logins and re-authentications, by result";
+    let help = "logins and re-authentications: accepted, refused, unavailable if the source fails, or busy beyond 16,384 pending ones";
     page.counters(name, help, "result", auth.logins());
     let name = "corqtt_auth_cache_lookups_total";
-    let help = "lookups in the cache of accounts and rules";
+    let help = "lookups in the cache of accounts and rules: hit or miss";
     page.counters(name, help, "result", auth.cache_lookups());
     let name = "corqtt_auth_source_failures_total";
     let help = "lookups that the source did not answer";
@@ -170,23 +170,23 @@ const VALUES: [(&str, Kind, &str, Value); 14] = [
     ("corqtt_sessions_adopted_total", Counter, "sessions that were copied here from another node", |shard| shard.sessions_adopted),
     ("corqtt_messages_relayed_total", Counter, "messages handed on late, to a session that had moved or begun anew", |shard| shard.messages_relayed),
     ("corqtt_held_bytes", Gauge, "bytes that clients make the shard hold, which count against memory-max", |shard| shard.held_bytes),
-    ("corqtt_inflight_messages", Gauge, "messages begun and not acknowledged to the end", |shard| shard.inflight),
+    ("corqtt_inflight_messages", Gauge, "QoS 1 and 2 messages that were sent and are not fully acknowledged", |shard| shard.inflight),
 ];
 
 #[rustfmt::skip]
 const BY_REASON: [(&str, &str, Reasons); 6] = [
-    ("corqtt_messages_dropped_total", "messages dropped", |shard| &shard.dropped),
-    ("corqtt_limits_reached_total", "times that a limit was reached", |shard| &shard.limited),
-    ("corqtt_connections_refused_total", "connections that ended before their client was connected", |shard| &shard.refused),
-    ("corqtt_connections_closed_total", "connections of clients that ended: by whom, or why the broker did", |shard| &shard.closed),
-    ("corqtt_publishes_refused_total", "PUBLISH packets refused", |shard| &shard.publishes_refused),
-    ("corqtt_subscriptions_refused_total", "filters refused, but for those beyond a quota", |shard| &shard.subscriptions_refused),
+    ("corqtt_messages_dropped_total", "messages that were not delivered, by reason", |shard| &shard.dropped),
+    ("corqtt_limits_reached_total", "times that a limit was reached, which the reason names", |shard| &shard.limited),
+    ("corqtt_connections_refused_total", "connections that ended before their client was connected, by reason", |shard| &shard.refused),
+    ("corqtt_connections_closed_total", "connections of clients that ended, by reason", |shard| &shard.closed),
+    ("corqtt_publishes_refused_total", "PUBLISH packets refused, by reason", |shard| &shard.publishes_refused),
+    ("corqtt_subscriptions_refused_total", "filters refused, by reason, without those beyond a quota", |shard| &shard.subscriptions_refused),
 ];
 
 #[rustfmt::skip]
 const DURATIONS: [(&str, &str, Durations); 4] = [
-    ("corqtt_turn_cpu_seconds", "time on the CPU per turn, at most 250 µs too high", |shard| &shard.turn_cpu),
-    ("corqtt_turn_seconds", "time from waking up to the last write, of turns that had something to do", |shard| &shard.turn_wall),
+    ("corqtt_turn_cpu_seconds", "CPU time of one pass of the event loop, at most 250 µs too high", |shard| &shard.turn_cpu),
+    ("corqtt_turn_seconds", "time of one busy pass of the event loop, from waking up to the last write", |shard| &shard.turn_wall),
     ("corqtt_ack_wait_for_shards_seconds", "time that acknowledgements waited for another shard, a sample",
         |shard| &shard.waited_for_shards),
     ("corqtt_ack_wait_for_store_seconds", "time that acknowledgements waited for the store, a sample",
@@ -209,7 +209,11 @@ fn of_shards(page: &mut Page, shards: &[ShardMetrics]) {
         }
     }
     let name = "corqtt_connections";
-    page.family(name, Gauge, "connections by how far they are");
+    page.family(
+        name,
+        Gauge,
+        "connections by stage: opening, live or lingering",
+    );
     for (shard, metrics) in &shards {
         for (stage, count) in [
             ("opening", metrics.connections_opening),
@@ -228,7 +232,11 @@ fn of_shards(page: &mut Page, shards: &[ShardMetrics]) {
         }
     }
     let name = "corqtt_acl_decisions_total";
-    page.family(name, Counter, "what access rules have judged, and how");
+    page.family(
+        name,
+        Counter,
+        "decisions of the access rules, by action and by outcome: allow or deny",
+    );
     for (shard, metrics) in &shards {
         for (outcome, counts) in [
             ("allow", &metrics.acl_allowed),
@@ -254,7 +262,11 @@ fn of_shards(page: &mut Page, shards: &[ShardMetrics]) {
     }
     for (name, _, durations) in DURATIONS {
         let name = name.replace("_seconds", "_max_seconds");
-        page.family(&name, Gauge, "the longest since start");
+        page.family(
+            &name,
+            Gauge,
+            "the longest time of its histogram since start",
+        );
         for (shard, metrics) in &shards {
             page.sample(
                 &name,
@@ -271,19 +283,19 @@ fn of_store(page: &mut Page, store: &StoreMetrics, gathered: u64) {
     #[rustfmt::skip]
     let rows = [
         ("corqtt_store_batches_total", Counter, "batches of shards that were committed", &store.batches),
-        ("corqtt_store_operations_total", Counter, "operations in them", &store.operations),
-        ("corqtt_store_rows_total", Counter, "rows written and removed for them", &store.rows),
-        ("corqtt_store_written_bytes_total", Counter, "keys and values of those", &store.written_bytes),
+        ("corqtt_store_operations_total", Counter, "operations that were committed", &store.operations),
+        ("corqtt_store_rows_total", Counter, "rows written and removed", &store.rows),
+        ("corqtt_store_written_bytes_total", Counter, "bytes of the keys and values that were written", &store.written_bytes),
         ("corqtt_store_bytes", Gauge, "what the store takes on the disk", &store.bytes),
-        ("corqtt_store_used_bytes", Gauge, "what its rows take of that, which counts against store-bytes", &store.used_bytes),
+        ("corqtt_store_used_bytes", Gauge, "bytes of the rows in the store, which count against store-bytes", &store.used_bytes),
         ("corqtt_store_expired_sessions_total", Counter, "sessions that had ended when the broker started", &store.expired_sessions),
-        ("corqtt_store_expired_messages_total", Counter, "messages in queues that had expired then", &store.expired_messages),
-        ("corqtt_store_expired_retained_total", Counter, "retained messages that had expired then", &store.expired_retained),
-        ("corqtt_store_full", Gauge, "1 while there is no room for more", &store.full),
-        ("corqtt_store_unreachable", Gauge, "1 while the store cannot be reached", &store.unreachable),
+        ("corqtt_store_expired_messages_total", Counter, "queued messages that had expired when the broker started", &store.expired_messages),
+        ("corqtt_store_expired_retained_total", Counter, "retained messages that had expired when the broker started", &store.expired_retained),
+        ("corqtt_store_full", Gauge, "1 while the store has no room or its disk has failed, and publishes that need it are refused", &store.full),
+        ("corqtt_store_unreachable", Gauge, "1 while the Redis store is down or failing over, and acknowledgements wait", &store.unreachable),
         ("corqtt_store_unwritable", Gauge, "1 while the disk of the store takes no writes", &store.unwritable),
         ("corqtt_store_queued_messages", Gauge, "messages in the queues of stored sessions, including those in flight", &store.queued_messages),
-        ("corqtt_store_queued_bytes", Gauge, "bytes of those queues in the store, which count against queued-bytes", &store.queued_bytes),
+        ("corqtt_store_queued_bytes", Gauge, "bytes of stored queues, which count against queued-bytes", &store.queued_bytes),
         ("corqtt_store_queued_max_bytes", Gauge, "queued-bytes in force; 0 = no limit", &store.queued_bytes_max),
         ("corqtt_store_discarded_queues", Gauge, "queues that are being deleted in the background", &store.discarded_queues),
         ("corqtt_store_tombstones", Gauge, "deletions of retained messages that a cluster node keeps for its peers", &store.tombstones),
@@ -304,7 +316,7 @@ fn of_store(page: &mut Page, store: &StoreMetrics, gathered: u64) {
     let counts: Vec<u64> = store.commits_by_ns.iter().map(load).collect();
     page.histogram(name, &[], &counts, load(&store.commit_ns));
     let name = "corqtt_store_commit_max_seconds";
-    page.family(name, Gauge, "the longest since start");
+    page.family(name, Gauge, "the longest commit since start");
     page.sample(name, &[], Seconds(load(&store.commit_max_ns)));
 }
 
@@ -314,13 +326,13 @@ fn of_disk(page: &mut Page, store: &StoreMetrics, scrub: &ScrubStatus) {
     #[rustfmt::skip]
     let rows = [
         ("corqtt_store_disk_free_bytes", Gauge, "free space of the store's disk", load(&store.disk_free_bytes)),
-        ("corqtt_store_disk_size_bytes", Gauge, "size of that disk; 0: the file system does not say", load(&store.disk_bytes)),
-        ("corqtt_store_disk_low", Gauge, "1 while that disk is nearly full", load(&store.disk_low)),
+        ("corqtt_store_disk_size_bytes", Gauge, "size of the store's disk; 0: the file system does not say", load(&store.disk_bytes)),
+        ("corqtt_store_disk_low", Gauge, "1 while the store's disk is nearly full", load(&store.disk_low)),
         ("corqtt_scrub_running", Gauge, "1 while the scrubber makes a pass", scrub.is_running.into()),
         ("corqtt_scrub_read_bytes_total", Counter, "bytes that the scrubber has verified", scrub.read_bytes),
-        ("corqtt_scrub_last_pass_timestamp_seconds", Gauge, "when it last finished a pass; 0: never", scrub.last_pass.map_or(0, |pass| pass.ended_at_ms / 1000)),
+        ("corqtt_scrub_last_pass_timestamp_seconds", Gauge, "when the scrubber last finished a pass; 0: never", scrub.last_pass.map_or(0, |pass| pass.ended_at_ms / 1000)),
         ("corqtt_damage_findings_total", Counter, "damaged files that this node has found, across restarts", scrub.findings_total),
-        ("corqtt_damage_last_finding_timestamp_seconds", Gauge, "when it found the last one; 0: never", scrub.findings.last().map_or(0, |last| last.at_ms / 1000)),
+        ("corqtt_damage_last_finding_timestamp_seconds", Gauge, "when this node last found a damaged file; 0: never", scrub.findings.last().map_or(0, |last| last.at_ms / 1000)),
         ("corqtt_damage_lost_messages_total", Counter, "queued messages that repairs have given up, across restarts", scrub.lost_messages_total),
         ("corqtt_damage_kept_copies", Gauge, "damaged copies whose stores have no complete successor yet", scrub.damaged_copies as u64),
     ];
@@ -330,7 +342,7 @@ fn of_disk(page: &mut Page, store: &StoreMetrics, scrub: &ScrubStatus) {
 pub fn of_bridge(bridge: &kafka::Metrics) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_bridge_records_total";
-    let help = "records for Kafka, by what became of them";
+    let help = "records for Kafka: sent, retried, dropped_full, refused_full or rejected";
     page.counters(name, help, "outcome", bridge.records());
     let name = "corqtt_bridge_errors_total";
     let help = "failed attempts to send or store records, and pauses for a quota";
@@ -348,15 +360,15 @@ const OF_PEERS: [(&str, Kind, &str, OfPeer); 12] = [
     ("corqtt_link_up", Gauge, "1 while there is a link to the node", |peer| peer.is_linked.into()),
     ("corqtt_link_reconnects_total", Counter, "links to the node after the first one", |peer| peer.reconnects),
     ("corqtt_link_bytes_sent_total", Counter, "bytes sent over links to the node", |peer| peer.link.sent_bytes),
-    ("corqtt_link_bytes_received_total", Counter, "bytes received over them: marks and answers", |peer| peer.link.received_bytes),
-    ("corqtt_link_packets_lost_total", Counter, "datagrams sent over them and lost", |peer| peer.link.lost_packets),
+    ("corqtt_link_bytes_received_total", Counter, "bytes of acknowledgements and answers from the peer", |peer| peer.link.received_bytes),
+    ("corqtt_link_packets_lost_total", Counter, "datagrams to the peer that were lost", |peer| peer.link.lost_packets),
     ("corqtt_link_entries_total", Counter, "messages for the node", |peer| peer.streams.entries),
-    ("corqtt_link_unhandled_entries", Gauge, "those that the node has not marked as handled", |peer| peer.streams.unhandled),
-    ("corqtt_link_unkept_entries", Gauge, "those that the node has not marked as kept", |peer| peer.streams.unkept),
-    ("corqtt_link_unkept_bytes", Gauge, "bytes of those, which are sent again over a new link", |peer| peer.streams.unkept_bytes),
+    ("corqtt_link_unhandled_entries", Gauge, "messages that the peer was sent and has not handled yet", |peer| peer.streams.unhandled),
+    ("corqtt_link_unkept_entries", Gauge, "messages that the peer was sent and has not stored yet", |peer| peer.streams.unkept),
+    ("corqtt_link_unkept_bytes", Gauge, "bytes that the peer has not stored yet, which a new link sends again", |peer| peer.streams.unkept_bytes),
     ("corqtt_outbox_messages", Gauge, "messages that are stored for the node since it was down or stalled", |peer| peer.streams.outbox.messages),
-    ("corqtt_outbox_bytes", Gauge, "what they count against outbox-bytes", |peer| peer.streams.outbox.bytes),
-    ("corqtt_outbox_age_seconds", Gauge, "age of the oldest of them", |peer| peer.streams.outbox.age_secs),
+    ("corqtt_outbox_bytes", Gauge, "bytes in the outbox, which count against outbox-bytes", |peer| peer.streams.outbox.bytes),
+    ("corqtt_outbox_age_seconds", Gauge, "age of the oldest message in the outbox", |peer| peer.streams.outbox.age_secs),
 ];
 
 /// Renders the cluster's protocol level, which shows whether a rolling upgrade is complete.
@@ -390,9 +402,9 @@ pub fn of_stores(stores: &[StoreStatus]) -> String {
     const ROWS: [Row; 3] = [
         ("corqtt_replication_voters", "voting copies of the node's store; 0: it is not replicated",
             |store| store.replicas.iter().filter(|copy| copy.votes).count()),
-        ("corqtt_replication_complete", "1 while it has as many current copies as cluster.replicas and the number of nodes allow",
+        ("corqtt_replication_complete", "1 while the store has as many current copies as cluster.replicas and the number of nodes allow",
             |store| store.is_complete.into()),
-        ("corqtt_replication_survives_loss", "1 while it would survive the loss of one more node", |store| store.survives_loss.into()),
+        ("corqtt_replication_survives_loss", "1 while the store would survive the loss of one more node", |store| store.survives_loss.into()),
     ];
     let mut page = Page(String::new());
     for (name, help, value) in ROWS {
@@ -448,7 +460,11 @@ fn of_cluster(page: &mut Page, cluster: &CoreMetrics) {
         }
     }
     let name = "corqtt_link_round_trip_seconds";
-    page.family(name, Gauge, "to the node and back, while there is a link");
+    page.family(
+        name,
+        Gauge,
+        "round-trip time to the peer, while there is a link",
+    );
     for peer in cluster.peers.iter().filter(|peer| peer.is_linked) {
         let round_trip = Seconds::of(peer.link.round_trip);
         page.sample(name, &[("peer", &peer.name)], round_trip);

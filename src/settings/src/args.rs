@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 
-pub use crate::command_line::{Args, ClusterCommand, StoreCommand};
+pub use crate::command_line::{Args, ClusterCommand, HelpForm, StoreCommand};
 use crate::table::{ROWS, index_of_flag};
 use crate::{nearest, read_bool, typo_distance_max};
 
@@ -139,6 +139,14 @@ fn read_flags(words: &[String]) -> Result<Args, UsageError> {
             None => (body, None),
         };
         let name = if name == "h" { "help" } else { name };
+        if let ("help", Some(form @ ("yaml" | "markdown"))) = (name, value) {
+            args.help = true;
+            args.help_form = match form {
+                "yaml" => HelpForm::Yaml,
+                _ => HelpForm::Markdown,
+            };
+            continue;
+        }
         if crate::is_action(name) {
             match value.map_or(Some(true), read_bool) {
                 Some(true) if name == "help" => args.help = true,

@@ -1,10 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The parsed command line. It lives apart from the parser, so that the settings can read it without an import cycle.
 
+/// What `--help` prints.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HelpForm {
+    #[default]
+    Flags,
+    /// A settings file with every key.
+    Yaml,
+    /// Every key in tables.
+    Markdown,
+}
+
 /// A parsed command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Args {
     pub help: bool,
+    pub help_form: HelpForm,
     pub version: bool,
     /// Read the settings, report and exit.
     pub check: bool,

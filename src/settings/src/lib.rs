@@ -36,6 +36,7 @@ pub mod reload;
 mod reloaded;
 mod row;
 pub mod side_file;
+mod side_keys;
 pub mod sinks;
 pub mod sources;
 pub mod subcommand;

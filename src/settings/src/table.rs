@@ -68,7 +68,10 @@ pub(super) const ACTIONS: &[(&str, &str)] = &[
         "check the settings and the files that they name, print what would run, and exit with 0 or 1",
     ),
     ("version", "print the version and exit"),
-    ("help", "print this text and exit"),
+    (
+        "help",
+        "print this text and exit; --help=yaml and --help=markdown print every key",
+    ),
 ];
 
 /// The lists of blocks that SIGHUP applies.
@@ -89,7 +92,7 @@ pub(super) const ROWS: &[Row] = &[
     key("comqtt-api", Kind::Bool, Is("false"),
         "answer /api/v1/node/config, /api/v1/cluster/stat/* and DELETE /api/v1/node/NAME as comqtt does").flag("comqtt-api"),
     key("shards", number(1, 64), Derived("one per usable CPU, less one in cluster mode"),
-        "number of shards, the threads that serve clients; at most 64").flag("shards"),
+        "number of shards, the threads that serve clients; it may change between restarts").flag("shards"),
     key("cpus", Kind::Cpus, Derived("the CPUs that the process may use; with one or two of them nothing is pinned"),
         "CPUs that shards are pinned to, one shard each").flag("cpus"),
     key("runtime", Kind::Choice(Runtime::CHOICES), Is("auto"),
@@ -155,7 +158,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.listeners[].tls.server-key", Kind::Path, Derived("mqtt.tls.server-key"), "as mqtt.tls.server-key").compared(false),
     key("mqtt.listeners[].tls.server-chain", Kind::Path, Preset::None, "PEM file with the intermediate certificates that server-cert lacks").compared(false),
     key("mqtt.listeners[].tls.min-version", Kind::Choice(TlsVersion::CHOICES), Is("1.2"), "oldest TLS version accepted"),
-    key("mqtt.listeners[].tls.crl", Kind::Path, Preset::None, "PEM file with revoked client certificates"),
+    key("mqtt.listeners[].tls.crl", Kind::Path, Preset::None, "PEM file with revocation lists for client certificates"),
     key("mqtt.listeners[].tls.max-record-bytes", RECORD, Derived("mqtt.tls.max-record-bytes"), "as mqtt.tls.max-record-bytes").zero_is_default(),
     key("mqtt.listeners[].proxy-protocol-from", Kind::Cidrs, Preset::None,
         "load balancers that send a PROXY header, as address ranges"),
@@ -170,7 +173,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.listeners[].tenant", Kind::Text, Preset::None, "tenant of every client of this listener"),
     key("mqtt.listeners[].username-as-client-id", Kind::Bool, Is("false"), "replace each client's id with its user name, and refuse a client without one"),
     key("mqtt.listeners[].require-tenant", Kind::Bool, Is("false"), "refuse a client whose login or certificate names no tenant"),
-    key("mqtt.listeners[].allowed-origins", Kind::Texts, Preset::None, "Origins of browsers that may use WebSocket here"),
+    key("mqtt.listeners[].allowed-origins", Kind::Texts, Preset::None, "Origins of browsers that may use WebSocket here; also * and null"),
     key("mqtt.listeners[].rewrite[].client", Kind::Text, Preset::None, "pattern of topics as this listener's clients write them, such as evse/+kind/+id"),
     key("mqtt.listeners[].rewrite[].broker", Kind::Text, Preset::None, "pattern of those topics for rules and everyone else, with the same named levels, such as cp/+id/+kind"),
 
@@ -216,7 +219,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.shared.windows", Kind::Map, Derived("about two seconds of each member's work"),
         "by the name of a group: the unacknowledged messages that each member may hold, from 1 to 65535").reloads(),
     key("mqtt.shared.max-attempts", number(0, 65_535), Is("20"),
-        "attempts after which a job that keeps coming back from members is a dead letter, if other jobs succeed; 0 = no limit").reloads()
+        "attempts after which a job that keeps coming back from members is a dead letter, if other jobs succeed; at least 5, or 0 for no limit").reloads()
         .sets(fields!(groups.attempts_max)),
     key("mqtt.shared.attempts", Kind::Map, Preset::None, "max-attempts of groups by their names, where it differs").reloads(),
     key("mqtt.shared.ack-timeout", seconds(0, ACK_TIMEOUT_SECS_MAX), Is("30m"),

@@ -15,7 +15,7 @@ Exit codes:
   0  done, and all is well
   1  the broker has refused, or reports a problem
   2  wrong command line
-  3  no broker answers
+  3  no broker answers, or its certificate is not trusted
   4  a login, or another role, is needed
   5  no such client, node or other thing
   6  a loss was not confirmed
@@ -49,7 +49,7 @@ pub(super) struct Flags {
     /// The tenant whose clients, topics, bans or users are meant [default: those without a tenant]
     #[arg(long, global = true, value_name = "NAME")]
     pub(super) tenant: Option<String>,
-    /// Print JSON instead of tables
+    /// Print one line of JSON, with the fields of the HTTP API, instead of tables
     #[arg(long, global = true)]
     pub(super) json: bool,
     /// Wait until the job is done, and show its progress
@@ -58,7 +58,7 @@ pub(super) struct Flags {
     /// The longest time for --wait
     #[arg(long, global = true, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub(super) timeout: Duration,
-    /// Accept a loss without being asked
+    /// Accept a loss without being asked; otherwise a script changes nothing
     #[arg(long, short, global = true)]
     pub(super) yes: bool,
 }
@@ -93,7 +93,7 @@ pub(super) enum Command {
     },
     /// List the clients, also offline ones
     Clients(ClientSelection),
-    /// Say why a client is not connected or misses messages
+    /// Say why a client is not connected or misses messages; it also takes a user name
     Why { client: String },
     /// Follow the packets of some clients or topics, until Ctrl-C
     Trace(TraceOrder),
@@ -207,7 +207,7 @@ pub(super) enum Command {
         #[arg(long, value_name = "NAME")]
         test: Option<String>,
     },
-    /// List, resend or delete what bridges, sinks, webhooks and Kafka could not deliver
+    /// List, resend or delete what bridges, sinks, webhooks, Kafka and groups could not deliver
     DeadLetters(LetterOrder),
     /// Print the script that completes commands in a shell
     Completion { shell: Shell },
