@@ -37,7 +37,7 @@ def environment(root):
 
 def test_a_new_installation_needs_a_login_on_loopback(root, spawn):
     run(root, "postinst", "configure", "")
-    broker = spawn(conf=(ROOT / "configs/corqtt.yml").read_text(), env=environment(root))
+    broker = spawn(conf=(ROOT / "configs/server.yml").read_text(), env=environment(root))
     Api(broker).request("DELETE", "/api/v1/node/c02").expect(401)
     Api(broker).request("GET", "/metrics").expect(401)
     assert first_login(broker).get("/api/v1/mqtt/config")["dashboard"]["require-login"] is True

@@ -116,7 +116,7 @@ class Machines(contextlib.ExitStack):
         for folder in ("etc/corqtt", "lib/corqtt"):
             shutil.rmtree(root / folder, ignore_errors=True)
             (root / folder).mkdir()
-        shutil.copy(ROOT / "configs/corqtt.yml", root / "etc/corqtt")
+        shutil.copy(ROOT / "configs/server.yml", root / "etc/corqtt/corqtt.yml")
         os.chown(root / "lib/corqtt", UID, UID)
         self.run_on(number, "systemctl start corqtt")
 

@@ -314,7 +314,7 @@ def external():
 
 def with_listeners(conf, blocks):
     """Settings in YAML with these listeners among them."""
-    settings = yaml.safe_load(conf or "{}")
+    settings = yaml.safe_load(conf or "") or {}
     mqtt = settings.setdefault("mqtt", {})
     mqtt["listeners"] = blocks
     # its port is the same for every broker of this machine
