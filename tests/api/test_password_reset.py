@@ -20,7 +20,7 @@ def shell(command, folder, password=PASSWORD):
 
 
 def test_the_reset_of_the_manual_works_as_written(spawn):
-    command = next(block.content for block in Page(ROOT / "docs/login.md").code_blocks() if 'passwd "data/' in block.content)
+    command = next(block.content for block in Page(ROOT / "docs/dashboard.md").code_blocks() if 'passwd "data/' in block.content)
     broker = spawn()
     first_login(broker)
     done = shell(command, broker.directory, "another password")

@@ -9,7 +9,7 @@ from docs.examples import Examples, forwarded
 from harness import Deadline
 from harness.certificates import authority
 
-LOGIN = Examples("login.md")
+LOGIN = Examples("dashboard.md")
 WITH_SETTINGS = "corqtt --conf=corqtt.yml"
 
 

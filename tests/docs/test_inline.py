@@ -14,15 +14,11 @@ PROGRAM = re.compile(
     r"(corqtt|cargo|curl|docker|dpkg|helm|journalctl|kill|kubectl|mosquitto_\w+|openssl|python3|sha256sum|source|sudo|systemctl) "
     r"|scripts/"
 )
-# Tables whose first column continues a command, with the start of their header.
-TABLES = {"ctl.md": ("| Command |", "corqtt ctl")}
-PLACEHOLDERS = {"FILE": "users.yml", "USER": "admin", "FILTER": "a/#", "ACCESS": "read", "NAME": "acme", "NODE": "c02"}
-PLACEHOLDERS |= {"CLIENT": "archive", "SEARCH": "a", "TOPIC": "a/b", "COMMAND": "why"}
+PLACEHOLDERS = {"FILE": "users.yml", "USER": "admin", "FILTER": "a/#", "ACCESS": "read", "NAME": "acme", "CLIENT": "archive"}
 
 # Each command, in the order in which it runs, and a pattern for what it prints.
 WITHOUT_A_BROKER = {
     "corqtt --version": r"^corqtt \d",
-    "corqtt ctl COMMAND --help": "corqtt ctl why",
     "source <(corqtt ctl completion bash)": "^$",
     "corqtt passwd FILE USER --hash=scram": "added",
     "scripts/package.sh --help": "arm64",
@@ -31,28 +27,17 @@ ON_A_STOPPED_STORE = {"corqtt store load FILE": r"\d+ rows loaded", "corqtt stor
 ON_A_CLUSTER = {
     "corqtt ctl clients --sort queue": "archive",
     "corqtt ctl clients --sort reconnects": "archive",
-    "corqtt ctl clients [SEARCH]": "archive",
     "corqtt ctl top": "readings",
-    "corqtt ctl queue CLIENT": "reading 19",
     "corqtt ctl queue CLIENT --purge": "dropped 20 messages",
-    "corqtt ctl kick CLIENT": "archive",
     "corqtt ctl kick CLIENT --end-session": "ended the session of archive",
-    "corqtt ctl ban [CLIENT]": "banned archive",
-    "corqtt ctl retained [SEARCH]": "a/b",
-    "corqtt ctl retained --delete TOPIC": "deleted",
-    "corqtt ctl drain NODE --wait": "c02",
-    "corqtt ctl drain NODE --undo": "c02",
+    "corqtt ctl ban CLIENT": "banned archive",
 }
-TRACES = ("corqtt ctl trace CLIENT", "corqtt ctl trace --topic FILTER")
-LOGINS = ("corqtt ctl logout", "corqtt ctl login [USER]")
+TRACE = "corqtt ctl trace --topic FILTER"
 TRIALS = ("corqtt --conf=FOLDER/corqtt.yml", "corqtt --conf=site/NAME/corqtt.yml")
 # Where other tests run a command, with arguments of their own.
 RUN_BY = {
-    "corqtt ctl dead-letters [SOURCE]": "docs/test_connect.py",
     "corqtt ctl dead-letters group/NAME": "groups/test_failures.py",
-    "corqtt ctl groups [NAME]": "groups/test_operators.py",
     "corqtt ctl groups NAME --purge": "groups/test_removed.py",
-    "corqtt ctl backlogs": "events/test_leaving.py",
     "corqtt ctl outputs NAME --purge": "docs/test_connect.py",
     "corqtt ctl why CLIENT": "docs/test_operate.py",
     "cargo build --release": "docs/test_readme.py",
@@ -65,22 +50,15 @@ RUN_BY = {
     "kubectl scale": "hosts/test_chart.py",
     "kill -9": "crash",
 }
-DECLARED = {*WITHOUT_A_BROKER, *ON_A_STOPPED_STORE, *ON_A_CLUSTER, *TRACES, *LOGINS, *TRIALS, *RUN_BY}
+DECLARED = {*WITHOUT_A_BROKER, *ON_A_STOPPED_STORE, *ON_A_CLUSTER, TRACE, *TRIALS, *RUN_BY}
 
 
 def inline_commands(name):
-    page = Examples(name).page
-    found = {span for span in page.code_spans() if PROGRAM.match(span)}
-    if name in TABLES:
-        header, start = TABLES[name]
-        table = page.path.read_text().split(header)[1].split("\n\n")[0]
-        first_cells = "".join(re.findall(r"^\| (.*?) \|", table, re.MULTILINE))
-        found |= {f"{start} {rest}" for rest in re.findall(r"`(.+?)`", first_cells)}
-    return found
+    return {span for span in Examples(name).page.code_spans() if PROGRAM.match(span)}
 
 
 def filled(command, **values):
-    return re.sub(r"\[?\b([A-Z]{4,})\b]?", lambda found: (PLACEHOLDERS | values)[found[1]], command)
+    return re.sub(r"\b([A-Z]{4,})\b", lambda found: (PLACEHOLDERS | values)[found[1]], command)
 
 
 def run_all(terminal, commands, typed=None, **values):
@@ -116,19 +94,17 @@ def test_the_commands_for_a_stopped_store(checkout):
 @pytest.mark.full
 def test_the_commands_for_a_cluster(site):
     terminal = site.terminal
-    site.mqtt("pub", 1, "-r -t a/b -m on")
-    traces = [terminal.start(filled(command)) for command in TRACES]
-    deadline = Deadline("both traces show a packet")
-    while not all("PUBLISH" in trace.printed() for trace in traces):
+    trace = terminal.start(filled(TRACE))
+    deadline = Deadline("the trace shows a packet")
+    while "PUBLISH" not in trace.printed():
         site.mqtt("pub", 1, "-i archive -t a/c -m traced")
         deadline.pause()
     site.queue_messages(1)
     run_all(terminal, ON_A_CLUSTER, typed="y\n")
 
-    logout, login = map(filled, LOGINS)
-    terminal.run(logout)
+    terminal.run("corqtt ctl logout")
     assert not terminal.succeeds("corqtt ctl nodes")
-    terminal.run(f"{login} < site/admin.password")
+    terminal.run("corqtt ctl login admin < site/admin.password")
     assert "c03" in terminal.run("corqtt ctl nodes")
 
 

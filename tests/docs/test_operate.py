@@ -14,7 +14,7 @@ from docs.site import MESSAGES
 from harness import Deadline
 from harness.namespaces import Namespaces
 
-TROUBLESHOOTING, OPERATIONS, CTL = Examples("troubleshooting.md"), Examples("operations.md"), Examples("ctl.md")
+TROUBLESHOOTING, OPERATIONS = Examples("troubleshooting.md"), Examples("operations.md")
 MONITORING, CLUSTER, CONTAINERS = Examples("monitoring.md"), Examples("cluster.md"), Examples("containers.md")
 STORAGE, BACKUP = Examples("storage.md"), Examples("backup.md")
 
@@ -98,16 +98,29 @@ def test_a_user_that_is_added_in_the_container_gets_in(tmp_path):
         terminal.run(*CONTAINERS["docker exec -i corqtt"], repeat="mosquitto_pub")
 
 
+@TROUBLESHOOTING.runs("Troubleshooting")
+def test_the_first_command_finds_why_a_device_gets_nothing(checkout):
+    device, question = TROUBLESHOOTING["Troubleshooting"]
+    checkout.serve()
+    checkout.start(device)
+    checkout.await_subscription("home/Lamp/set")
+    checkout.run(question, repeat="ctl why")
+
+
 @pytest.mark.full
-@TROUBLESHOOTING.runs()
-@CTL.runs()
-@MONITORING.runs("Monitoring", "Health checks")
-@OPERATIONS.runs("Upgrade")
+@TROUBLESHOOTING.runs("A device's messages do not arrive", "A device cannot connect")
+@MONITORING.runs("Monitoring", "Health checks", "`$SYS` topics")
+@OPERATIONS.runs("Log in", "End abandoned sessions", "Delete retained messages", "Upgrade")
 @BACKUP.runs("Backup and restore")
 def test_a_new_cluster_answers_as_the_pages_show(site):
     terminal = site.terminal
-    for block in MONITORING["Monitoring"] + MONITORING["Health checks"] + BACKUP["Backup and restore"] + CTL.blocks:
-        terminal.run(block)
+    for page, headings in (
+        (MONITORING, ("Monitoring", "Health checks", "`$SYS` topics")),
+        (BACKUP, ("Backup and restore",)),
+        (OPERATIONS, ("Log in", "End abandoned sessions", "Delete retained messages")),
+    ):
+        for heading in headings:
+            terminal.run(*page[heading])
     assert site.ctl("retained 'plant/#'") == []
 
     check, _, status = OPERATIONS["Upgrade"]
@@ -119,8 +132,11 @@ def test_a_new_cluster_answers_as_the_pages_show(site):
         deadline.pause()
     terminal.run(status)
 
-    for block in TROUBLESHOOTING["Troubleshooting"]:
-        terminal.run(block, fails="ctl why", repeat="ctl why")
+    terminal.run(*TROUBLESHOOTING["A device's messages do not arrive"], fails="ctl why", repeat="ctl why")
+    note = site.run("corqtt ctl status | grep -A1 publish-denied")
+    assert 'client "sensor-1", user "sensor-1", from 10.0.0.4, 1 published message' in note
+    findings = site.run("corqtt ctl why sensor-1 --json 2> /dev/null | jq -r '.findings[].cause' || true")
+    assert findings.split() == ["publish-refused", "no-session", "disconnected"]
     trace = terminal.start(*TROUBLESHOOTING["A device cannot connect"])
     deadline = Deadline("the trace has begun")
     while "tracing" not in trace.printed():

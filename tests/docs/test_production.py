@@ -12,7 +12,7 @@ from harness import DEADLINE, Deadline
 from harness.broker import ROOT
 
 BALANCER, MONITORING, BACKUP = Examples("load-balancer.md"), Examples("monitoring.md"), Examples("backup.md")
-(RESET,) = Examples("login.md")["passwd /etc/corqtt/users/dashboard.json"]
+(RESET,) = Examples("dashboard.md")["passwd /etc/corqtt/users/dashboard.json"]
 DELIVER, RESTART = OPERATIONS["Change the settings of all nodes"], OPERATIONS["Restart all nodes"]
 
 

@@ -31,7 +31,7 @@ def test_production_takes_at_most_ten_commands():
     assert sum(map(commands, PRODUCTION)) <= 10
 
 
-@RUNBOOKS.runs("Operations", "Change the settings of all nodes", "Rebalance the clients", "Remove a dead node")
+@RUNBOOKS.runs("Take the clients off a node", "Change the settings of all nodes", "Rebalance the clients", "Remove a dead node")
 @CLUSTER.runs("Cluster", "A node is down")
 def test_a_new_cluster_is_closed_follows_the_quick_runbooks_and_survives_the_loss_of_a_node(site):
     for number in (1, 2, 3):
@@ -54,7 +54,7 @@ def test_a_new_cluster_is_closed_follows_the_quick_runbooks_and_survives_the_los
             assert plain.recv(1) != b"\x20"
 
     site.edit("site/cluster.yml", "log: {level: debug}")
-    follow(site, "Operations", "Change the settings of all nodes", "Rebalance the clients")
+    follow(site, "Take the clients off a node", "Change the settings of all nodes", "Rebalance the clients")
     assert site.ctl("status")["ok"]
 
     site.terminal.run(*CLUSTER["Cluster"])

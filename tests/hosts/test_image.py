@@ -33,7 +33,7 @@ def test_a_year_of_one_container(box, current, previous):
     assert (failed.returncode, "the password is unchanged" in failed.stderr) == (1, True)
     terminal.run(*CONTAINERS["docker exec -it"], typed=f"{passwords}a password of my own\n")
     assert "ann" in box.run("docker exec corqtt corqtt ctl users")
-    terminal.run(*Examples("login.md")["docker exec"], typed="a password to reset\n" * 2)
+    terminal.run(*Examples("dashboard.md")["docker exec"], typed="a password to reset\n" * 2)
     box.wait_until("echo 'a password to reset' | docker exec -i corqtt corqtt ctl login")
 
     with Ledger(box, [("127.0.0.1", 1883)], ANN) as ledger:

@@ -16,7 +16,7 @@ from outputs.letters import Picky
 
 @each()
 def test_each_message_is_delivered_or_refused_on_a_small_disk(new_site, output, size, stack, tmp_path):
-    """A single broker has the 64 MB of docs/sizing.md. A cluster needs larger disks, so it gets a small limit instead."""
+    """A single broker has the 64 MB of docs/limits.md. A cluster needs larger disks, so it gets a small limit instead."""
     (disk := tmp_path / "disk").mkdir()
     if size == 1:
         if os.geteuid():

@@ -30,7 +30,7 @@ def test_these_are_the_disks_of_the_manual():
         found = re.findall(r"(\d+) ([MG])B of disk", (ROOT / "docs" / page).read_text())
         return {int(number) * {"M": MB, "G": 1000 * MB}[unit] for number, unit in found}
 
-    assert sizes("sizing.md") == {HOME, SITE, NODE}
+    assert sizes("limits.md") == {HOME, SITE, NODE}
     assert sizes("install.md") == {LEAST}
 
 
