@@ -329,6 +329,7 @@ def simulation(full: bool) -> Iterator[Job]:
     for flags in ((), ("--keeping",), ("--copies",)):
         yield simulate(f"simulation-tenants{''.join(flags)[1:]}", 60 if full else 3, "--tenants", *flags)
         yield simulate(f"simulation-broken-link{''.join(flags)[1:]}", 100 if full else 2, "--broken-link", *flags)
+    yield replay(61)
     yield replay(446, "--keeping")
     yield from (replay(seed, "--copies") for seed in FOUND_WITH_COPIES)
     yield simulate("simulation-room", 300 if full else 6, "--room")

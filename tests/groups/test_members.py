@@ -9,7 +9,8 @@ import yaml
 from groups.crew import AWAY_SECONDS, HANGS, Crew
 from groups.site import dropped
 from harness import V5
-from harness.wire import opened
+from harness.redis import store_flags
+from harness.wire import PUBCOMP, PUBLISH, PUBREC, ack, opened, publish
 
 pytestmark = pytest.mark.full
 
@@ -194,3 +195,19 @@ def test_a_qos_2_job_that_was_sent_stays_with_its_member(crew):
     holder.job_seconds = 0
     holder.come_back()
     crew.await_each_done_once()
+
+
+def test_a_clean_member_gets_a_qos_2_job_behind_one_that_waits_for_a_commit(spawn, closing, tmp_path):
+    conf = "mqtt: {shared: {declared: [{group: stored, filter: jobs}]}}"
+    broker = spawn(conf=conf, arguments=store_flags("fjall", tmp_path), shards=1)
+    member, publisher = (closing(opened(broker)[0]) for _ in range(2))
+    for group in ("stored", "unstored"):
+        member.subscribe(f"$share/{group}/jobs", 2)
+    # these fill both first windows, so the other jobs wait in both backlogs
+    publisher.send(*(publish(V5, "jobs", b"%d" % pid, qos=2, pid=pid) for pid in range(1, 21)))
+    received = []
+    while len(received) < 40:
+        packet = member.receive()
+        member.send(ack(PUBREC if packet.kind == PUBLISH else PUBCOMP, packet.pid))
+        received += [int(packet.payload)] if packet.kind == PUBLISH else []
+    assert sorted(received) == sorted([*range(1, 21)] * 2)

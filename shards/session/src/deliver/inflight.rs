@@ -242,7 +242,8 @@ impl Session {
             return;
         };
         let id = self.free_packet_id();
-        let waits = queued.qos == QoS::ExactlyOnce;
+        // a member that is not durable only waits for its earlier messages, and no commit would release this one
+        let waits = queued.qos == QoS::ExactlyOnce && self.durable;
         if let Some(journal) = self.journal() {
             journal.begun(queued.seq, id);
             if waits {
