@@ -117,7 +117,7 @@ def test_exactly_the_fatal_jobs_among_ten_thousand_become_dead_letters(start: St
 
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "persistent"])
 def test_an_outage_that_crashes_every_worker_sets_nothing_aside(start: Start, clean: bool) -> None:
-    site = start(DECLARED | {"max-attempts": 3})
+    site = start(DECLARED | {"max-attempts": 5})
     crew = site.crew
     supervisor = Supervisor(crew, 3, lambda number: number >= 100, clean=clean)
     crew.publish(100)
@@ -146,7 +146,7 @@ def test_the_only_key_goes_on_behind_its_fatal_jobs(start: Start, strategy: str,
 
 @pytest.mark.parametrize("strategy", ["round-robin", "sticky"])
 def test_a_fatal_job_that_is_alone_is_set_aside_once_another_succeeds(start: Start, strategy: str) -> None:
-    site = start(DECLARED | {"max-attempts": 3, "strategy": strategy})
+    site = start(DECLARED | {"max-attempts": 5, "strategy": strategy})
     crew = site.crew
     supervisor = Supervisor(crew, 1, {0}.__contains__, clean=True)
     crew.publish(1)
@@ -184,7 +184,7 @@ def test_a_job_that_hangs_its_worker_again_holds_up_no_other_key(start: Start) -
 
 
 def test_an_outage_sets_no_job_of_a_key_aside_and_lets_one_at_most_go_first(start: Start) -> None:
-    site = start(DECLARED | {"max-attempts": 3, "strategy": "sticky"})
+    site = start(DECLARED | {"max-attempts": 5, "strategy": "sticky"})
     crew = site.crew
     supervisor = Supervisor(crew, 1, lambda _: True, clean=True)
     crew.publish(20, via=[crew.publisher()])
@@ -200,7 +200,7 @@ def test_an_outage_sets_no_job_of_a_key_aside_and_lets_one_at_most_go_first(star
 @pytest.mark.parametrize("strategy", ["round-robin", "sticky"])
 def test_a_fatal_qos_2_job_of_a_persistent_worker_is_set_aside(start: Start, strategy: str, windows: dict[str, int]) -> None:
     """The worker does a job before PUBREC, as paho for Go does."""
-    site = start(DECLARED | {"max-attempts": 4, "strategy": strategy, "windows": windows})
+    site = start(DECLARED | {"max-attempts": 5, "strategy": strategy, "windows": windows})
     crew, done, crashes, is_over = site.crew, set(), 0, False
     worker = opened(site.nodes[0], V5, "bound", **persistent(V5))[0]
     worker.subscribe(crew.filter, 2)
@@ -243,6 +243,31 @@ def test_a_job_keeps_its_attempts_and_its_age_through_restarts_which_are_no_atte
     supervisor.until(has_letters(site, 1), "the job is set aside")
     (letter,) = letters(site, 1)
     assert f"came back {4 + supervisor.crashes[0]} times" in letter["reason"]
+
+
+def test_a_qos_2_job_keeps_its_attempts_and_its_place_through_a_restart(start: Start) -> None:
+    site = start(DECLARED | {"max-attempts": 8, "strategy": "sticky"})
+    crew, session = site.crew, {"client_id": "bound", **persistent(V5)}
+    worker = opened(site.nodes[0], V5, **session)[0]
+    worker.subscribe(crew.filter, 2)
+    crew.publish(3, via=[crew.publisher()], qos=2)
+
+    def receive_all() -> list[tuple[int, int]]:
+        jobs = [worker.expect_message(acknowledge=False) for _ in range(3)]
+        return [(int(job.payload), job.pid) for job in jobs]
+
+    held = receive_all()
+    for _ in range(4):
+        worker.close()
+        # CONNACK follows the commit of the attempt
+        worker = opened(site.nodes[0], V5, **session)[0]
+        assert receive_all() == held
+    site.restart("kill")
+    reopen(site)
+    worker = opened(site.nodes[0], V5, **session)[0]
+    assert receive_all() == held
+    worker.close()
+    eventually(lambda: said(site, "why", "bound"), lambda text: "attempt 5 at" in text, "the count goes on")
 
 
 @pytest.mark.parametrize(("qos", "kind"), [(1, PUBACK), (2, PUBREC)])

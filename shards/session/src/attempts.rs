@@ -15,6 +15,9 @@ pub struct Attempts {
 }
 
 impl Attempts {
+    /// The lowest `max-attempts` that can be kept: two attempts among other jobs, one alone, one that finds evidence, and the last.
+    pub const LIMIT_MIN: u16 = SUSPECT_COUNT + 3;
+
     #[inline]
     #[must_use]
     pub const fn count(self) -> u16 {

@@ -68,6 +68,9 @@ impl DeclaredGroup {
 }
 
 impl GroupSettings {
+    /// The lowest limit of attempts, apart from 0.
+    pub const ATTEMPTS_MIN: u16 = corqtt_session::Attempts::LIMIT_MIN;
+
     /// The window that is set for the group with this full filter.
     #[inline]
     #[must_use]

@@ -3,11 +3,14 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{MessageRef, PacketId, PublishHeader, QoS, TopicName, namespace};
+use corqtt_codec::{
+    Message, MessageId, MessageRef, PacketId, PublishHeader, QoS, TopicName, namespace,
+};
 
 use super::Unsent;
 use super::inflight::{Flight, Step};
 use crate::held::HeldIds;
+use crate::journal::Journal;
 use crate::{Now, Receipt, Session};
 
 /// A shared group's message that has been sent on the session's current or last connection, and is not acknowledged.
@@ -151,10 +154,38 @@ impl Session {
         job
     }
 
-    /// Replaces the identifiers of a message in flight. The store keeps the former ones.
+    /// Replaces the identifiers of a message in flight. The store keeps the former ones until [`Self::store_flights_again`].
     pub fn set_job_ids(&mut self, id: PacketId, ids: &[u32]) {
         if let Some(flight) = self.outbound.get_mut(id) {
             flight.extra.ids = Some(HeldIds::new(ids.into()));
+        }
+    }
+
+    /// Replaces the stored messages in flight from `first` on by new rows with the same packet ids. A stored queue only grows at its
+    /// end, so this does nothing while messages are queued behind them.
+    pub fn store_flights_again(&mut self, first: PacketId, mut next_id: impl FnMut() -> MessageId) {
+        // a job that has had its PUBREC is not sent again
+        let is_open = (self.outbound.get_mut(first)).is_some_and(|it| !it.step.has_pubrec());
+        if !is_open || !self.durable || !self.queue.is_empty() {
+            return;
+        }
+        let journal = self.journal.get_or_insert_with(Journal::begin);
+        let flights = self.outbound.iter_mut().skip_while(|(id, _)| *id != first);
+        for (packet_id, flight) in flights.filter(|(_, flight)| flight.seq > 0) {
+            let (former, seq) = (flight.seq, self.next_seq);
+            (flight.seq, self.next_seq) = (seq, seq + 1);
+            if flight.step == Step::Freeing {
+                continue;
+            }
+            let copy = flight.to_transferred(packet_id);
+            let is_released = copy.message.is_none();
+            let message = (copy.message).unwrap_or_else(|| Arc::new(Message::placeholder()));
+            journal.dequeued(former);
+            journal.enqueued(seq, next_id(), message, copy.delivery);
+            journal.begun(seq, packet_id);
+            if is_released {
+                journal.released(seq);
+            }
         }
     }
 

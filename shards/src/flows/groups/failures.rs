@@ -45,6 +45,7 @@ impl Shard {
         let (before, is_persistent) = (state.inflight_len(), state.is_persistent());
         let may_leave = is_persistent && self.may_take_jobs_from(session);
         let (mut returnable, mut returns) = (Vec::new(), close.why == Why::Broker(ACK_TIMEOUT));
+        let mut bound = None;
         for mut job in self.failed_jobs(session) {
             let count_max = self.config.mqtt.groups.attempts_max_of(&job.group);
             let is_last = job.record.attempts.is_last(count_max);
@@ -59,12 +60,23 @@ impl Shard {
             } else if may_leave && job.may_return {
                 returnable.push(job.packet_id);
                 returns |= attempts.is_suspect();
+            } else if may_leave {
+                bound = Some(job.packet_id);
             }
         }
         // all or none, so that they keep their order
         let state = &mut self.sessions[session].session;
         let leaving = returnable.into_iter().filter(|_| returns);
         let leaving = leaving.filter_map(|id| state.take_job(id)).collect();
+        // a job that stays for good has to keep its count in this session's rows
+        if let Some(first) = bound.filter(|_| !self.persistence.is_full()) {
+            let next_id = || {
+                self.persistence
+                    .next_message_id(self.me)
+                    .unwrap_or_default()
+            };
+            state.store_flights_again(first, next_id);
+        }
         self.finish_taking_jobs(session, before, leaving);
     }
 

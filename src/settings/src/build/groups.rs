@@ -37,10 +37,18 @@ impl Builder<'_> {
             "is no window; expected 1 to 65535 messages",
             |text| text.parse().ok().filter(|messages: &u16| *messages > 0),
         );
+        let least = GroupSettings::ATTEMPTS_MIN;
+        let expected = format!(
+            "expected {least} to 65535, or 0 for no limit; fewer attempts cannot show which job is at fault"
+        );
+        let is_limit = |count: &u16| !(1..least).contains(count);
+        if !is_limit(&groups.attempts_max) {
+            self.refuse("mqtt.shared.max-attempts", &expected);
+        }
         groups.attempts_maxima = self.by_group(
             "mqtt.shared.attempts",
-            "is no number of attempts; expected 1 to 65535, or 0 for no limit",
-            |text| text.parse::<u16>().ok(),
+            &format!("is no limit of attempts; {expected}"),
+            |text| text.parse().ok().filter(is_limit),
         );
         groups.ack_timeouts = self.by_group(
             "mqtt.shared.ack-timeouts",
