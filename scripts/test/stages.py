@@ -282,7 +282,7 @@ def tenants(full: bool) -> Iterator[Job]:
 @stage
 def groups(full: bool) -> Iterator[Job]:
     """shared groups as work queues, with workers that come, go and hang, on one node and on three"""
-    load, needs = (Load.EXCLUSIVE, [tools.NODE]) if full else (Load.SUITE, [])
+    load, needs = (Load.EXCLUSIVE, [tools.NODE, *NAMESPACES]) if full else (Load.SUITE, [])
     yield pytest("groups", Variant(4, "epoll"), load=load, needs=needs, without=full_only(full), workers=2)
 
 

@@ -463,6 +463,64 @@ def test_a_job_that_is_too_large_for_one_member_goes_to_another(start: Start) ->
     assert dropped(site.nodes, "too-large") == 0
 
 
+@pytest.mark.parametrize("qos", [1, 2])
+def test_a_key_waits_behind_a_job_that_is_too_large_for_all_members(start: Start, qos: int) -> None:
+    site = start(DECLARED | {"strategy": "hash-topic"})
+    crew = site.crew
+    for _ in range(2):
+        crew.hire(qos=qos, connect={"maximum_packet_size": 500})
+    via = [crew.publisher()]
+    waiting = crew.publish(1, via=via, qos=qos, padding=1000) + crew.publish(5, via=via, qos=qos)
+    others = crew.publish(20, via=via, qos=qos, key=str)
+    crew.await_done(others)
+    eventually(lambda: site.api.get("/api/v1/group", **WORKERS)["declined"], bool, "the job is declined")
+    assert sorted(crew.done) == others
+    crew.hire(qos=qos)
+    crew.await_each_done_once()
+    assert crew.done[len(others) :] == waiting
+
+
+def test_a_job_that_no_member_can_get_is_set_aside_once_another_key_succeeds(start: Start) -> None:
+    site = start(DECLARED | {"strategy": "hash-topic", "ack-timeout": "60s"})
+    crew = site.crew
+    crew.hire(connect={"maximum_packet_size": 500})
+    via = [crew.publisher()]
+    large, later = crew.publish(2, via=via, padding=1000), crew.publish(5, via=via)
+    eventually(lambda: site.api.get("/api/v1/group", **WORKERS)["declined"], bool, "the jobs are declined")
+    crew.work_for(1.5)
+    assert (count_letters(site), crew.done) == (0, [])
+    other = crew.publish(1, via=via, key=str)
+    found = letters(site, 2)
+    assert (numbers(found), found[0]["reason"].split(":")[0]) == (large, "declined")
+    crew.await_done(later)
+    assert crew.done == other + later
+
+
+@pytest.mark.parametrize(
+    ("before", "after"), [("hash-topic", "hash-client"), ("hash-client", "hash-topic"), ("sticky", "round-robin")]
+)
+def test_a_change_of_the_strategy_neither_repeats_nor_reorders_jobs(start: Start, before: str, after: str) -> None:
+    site = start(DECLARED | {"strategy": before})
+    crew, via = site.crew, [site.crew.publisher()]
+    workers = [crew.hire(HANGS) for _ in range(3)]
+    crew.publish(200, via=via, key=lambda number: number % 10)
+    crew.until(lambda: any(worker.held for worker in workers), "the workers hold jobs")
+    for node in site.nodes:
+        settings = yaml.safe_load(node.conf.read_text())
+        settings["mqtt"]["shared"]["strategy"] = after
+        node.conf.write_text(yaml.safe_dump(settings))
+    site.ctl.run("reload")
+    await_group(site, strategy=after)
+    crew.publish(200, via=via, key=lambda number: number % 10)
+    for pace, worker in enumerate(workers):
+        worker.job_seconds = 0.002 * pace
+    crew.await_done()
+    await_group(site, backlog=0, held=0)
+    assert sorted(crew.done) == crew.accepted
+    if after != "round-robin":
+        assert sorted(crew.done, key=lambda number: number % 10) == sorted(crew.accepted, key=lambda number: number % 10)
+
+
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "persistent"])
 def test_a_worker_that_hangs_is_named_and_then_loses_its_jobs(start: Start, clean: bool) -> None:
     site = start({"ack-timeouts": {"workers": "12s"}})

@@ -4,6 +4,9 @@
 import pytest
 
 from groups.crew import AWAY_SECONDS, HANGS, Crew
+from harness import V5
+from harness.redis import Redis, store_flags
+from harness.wire import PUBACK, opened, publish
 
 pytestmark = pytest.mark.full
 
@@ -77,3 +80,30 @@ def test_a_qos_2_job_of_a_gone_member_holds_its_key_only_for_seconds(site, closi
     gone.drop()
     crew.await_done(later, seconds=AWAY_SECONDS + 4)
     assert heir.done == later
+
+
+def test_a_job_needs_no_commit_once_it_is_done_and_waits_for_one_otherwise(closing, spawn, tmp_path):
+    redis = closing(Redis())
+    conf = "mqtt: {shared: {strategy: hash-topic}}"
+    broker = spawn(conf=conf, arguments=store_flags("redis", tmp_path, redis), shards=1)
+    member, other, publisher = (closing(opened(broker)[0]) for _ in range(3))
+    member.subscribe("$share/workers/jobs", 1)
+    publisher.publish("jobs", b"founds the home", qos=1)
+    member.expect_message()
+    redis.pause()
+    # later changes stay in the open batch behind this commit
+    other.send(publish(V5, "state", b"on", qos=1, pid=1, retain=True))
+    other.expect_alive()
+    publisher.send(publish(V5, "jobs", b"done", qos=1, pid=7))
+    member.expect_message()
+    assert publisher.expect(PUBACK).pid == 7
+
+    publisher.send(publish(V5, "jobs", b"left", qos=1, pid=8))
+    member.expect_message(acknowledge=False)
+    heir = closing(opened(broker)[0])
+    heir.subscribe("$share/workers/jobs", 1)
+    member.close()
+    assert heir.expect_message(acknowledge=False).payload == b"left"
+    publisher.expect_alive()
+    redis.resume()
+    assert publisher.expect(PUBACK).pid == 8

@@ -1,14 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """An ordered group keeps the order of each key while brokers restart, stall, leave and die."""
 
+import re
 import signal
 
 import pytest
 import yaml
 
-from cluster.sessions import ADOPTION_SECONDS, await_adoption
+from api.routes import eventually
+from cluster.sessions import ADOPTION_SECONDS, await_adoption, namespaces
 from groups.crew import HANGS, Crew
 from groups.site import Site
+from harness.cluster import Cluster, get
 from harness.redis import store_flags
 
 pytestmark = pytest.mark.full
@@ -17,6 +20,12 @@ KEYS = 20
 # It takes several groups to have a home on each of three nodes.
 GROUPS = [f"ordered{number}" for number in range(6)]
 SETTINGS = {"mqtt": {"shared": {"groups": dict.fromkeys(GROUPS, "hash-topic")}}}
+
+
+@pytest.fixture
+def network():
+    with namespaces(3) as found:
+        yield found
 
 
 def key(number: int) -> int:
@@ -106,6 +115,81 @@ def test_jobs_keep_their_order_while_the_node_of_their_home_goes(closing, tmp_pa
         crew.await_done(source.accepted, ADOPTION_SECONDS)
         assert_in_order(crew, source.accepted)
         assert qos == 1 or len(crew.done) == len(source.accepted)
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+def test_a_delayed_job_reaches_a_home_that_has_ended_and_was_founded_on_another_node(closing, tmp_path, request, qos):
+    # without copies, a dead node's outbox waits for that node
+    cluster = Cluster(3, directory=tmp_path, store="fjall", at_once=True, shards=1, cluster={"replicas": 1}, **SETTINGS)
+    request.addfinalizer(cluster.kill)
+    cluster.await_votes()
+    cluster.await_ready()
+    nodes, crew = cluster.nodes, closing(Crew(cluster.nodes[:1], GROUPS[0], "jobs"))
+    crew.scale_to_zero(1, qos=qos)
+    crew.publish(1, qos=qos)
+
+    def homes() -> list[int]:
+        return [
+            place
+            for place in cluster.places
+            if re.search(r"(?m)^corqtt_group_backlog_messages{.*} 1$", nodes[place].metrics_page())
+        ]
+
+    # the first job may have waited for the home on its publisher's node
+    member = crew.workers[0]
+    member.come_back()
+    crew.await_done()
+    member.disconnect()
+    crew.publish(1, qos=qos)
+    (home,) = eventually(homes, bool, "the job waits")
+    sender = 1 if home == 2 else 2
+    (third,) = set(cluster.places) - {home, sender}
+    member.broker = nodes[third]
+    member.come_back()
+    crew.await_done()
+
+    nodes[home].stop()
+    cluster.await_ready(sender)
+    (delayed,) = crew.publish(1, via=[crew.publisher(nodes[sender])], qos=qos)
+    nodes[sender].kill()
+    cluster.bring_back(home)
+    cluster.await_ready(home, third)
+    # the stop may have returned the last job
+    crew.until(lambda: [row["backlog"] + row["held"] for row in get(nodes[home], "/api/v1/groups")[1]] == [0], "the home is empty")
+    member.unsubscribe(crew.filter)
+    crew.until(lambda: nodes[third].metric("corqtt_table_rows", table="routes") == 0, "the home ends", 30)
+    nodes[home].stop()
+    cluster.bring_back(sender)
+    cluster.await_ready(sender, third)
+    crew.hire(node=nodes[third], qos=qos)
+    crew.await_done(crew.publish(1, via=[crew.publisher(nodes[third])], qos=qos))
+    assert delayed not in crew.done
+    cluster.bring_back(home)
+    crew.await_done()
+    assert qos == 1 or sorted(crew.done) == crew.accepted
+
+
+def test_jobs_keep_their_order_while_two_nodes_lose_their_link(network, closing, tmp_path, request):
+    cluster = Cluster(3, directory=tmp_path, store="fjall", at_once=True, shards=2, network=network, **SETTINGS)
+    request.addfinalizer(cluster.kill)
+    cluster.await_votes()
+    cluster.await_ready()
+    crews = [closing(Crew(cluster.nodes, group, "jobs")) for group in GROUPS]
+    source = crews[0]
+    for place in cluster.places:
+        with cluster.inside(place):
+            for crew in crews:
+                crew.hire(node=cluster.nodes[place])
+    with cluster.inside(0):
+        publishers = [source.publisher()]
+    for change in (lambda: network.cut(0, 1), network.heal):
+        source.publish(5 * KEYS, via=publishers, key=key)
+        change()
+        source.publish(5 * KEYS, via=publishers, key=key)
+        for crew in crews:
+            crew.await_done(source.accepted, 60)
+    for crew in crews:
+        assert_in_order(crew, source.accepted)
 
 
 def test_a_key_stays_with_its_member_on_a_stalled_node(closing, tmp_path):

@@ -25,7 +25,7 @@ pub(crate) struct Borrower {
     /// By bucket: the last loan that a member has got, unless one has gone back since.
     last: HashMap<u16, u64>,
     /// By ticket.
-    held: BTreeMap<u32, HeldLoan>,
+    held: HashMap<u32, HeldLoan>,
     held_moved: usize,
     last_ticket: u32,
     pub(crate) pull: Option<Pull>,
@@ -66,7 +66,7 @@ impl Borrower {
             queues: BTreeMap::new(),
             moved: BTreeMap::new(),
             last: HashMap::default(),
-            held: BTreeMap::new(),
+            held: HashMap::default(),
             held_moved: 0,
             // members may have tickets of earlier channels
             last_ticket: channel as u32,
@@ -188,7 +188,7 @@ impl Borrower {
         loan.map_or(now_ms, |loan| *loan.missed_ms.get_or_insert(now_ms))
     }
 
-    pub(crate) const fn held(&self) -> &BTreeMap<u32, HeldLoan> {
+    pub(crate) const fn held(&self) -> &HashMap<u32, HeldLoan> {
         &self.held
     }
 

@@ -30,7 +30,7 @@ pub(crate) fn bucket_of(strategy: Strategy, topic: &str, publisher: u64) -> u16 
     (key % BUCKETS as u64) as u16
 }
 
-/// As [`bucket_of`], for a job that is not new. Its record may be of a time when the group kept no order.
+/// As [`bucket_of`], for a job with the `recorded` bucket of its publisher.
 pub(crate) fn known_bucket(strategy: Strategy, topic: &str, recorded: Option<u16>) -> u16 {
     match (strategy, recorded) {
         (Strategy::HashClient, None) => ANY_BUCKET,

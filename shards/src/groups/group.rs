@@ -158,4 +158,10 @@ impl Group {
             times: Times::default(),
         }
     }
+
+    /// Whether a key of an ordered group has lately waited for a job that no connected member may get.
+    pub(crate) fn has_declined_key(&self) -> bool {
+        let owner = self.order.owner.as_ref();
+        owner.is_some_and(|owner| !owner.declined.is_empty())
+    }
 }

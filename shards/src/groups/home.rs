@@ -4,20 +4,24 @@
 //! A job travels to the home as an ordinary message on the address, so everything that keeps a publisher's order for a persistent
 //! session keeps it for the group. Its first User Property is added:
 //!
-//! | Part | In format 1 |
+//! | Part | Content |
 //! |---|---|
 //! | Name | The job's topic |
-//! | Value | The digit 1; then the bucket in 3 and the time of arrival in 8 hexadecimal digits |
+//! | Value | The format's digit; then [`JobRecord::bucket`] in 3 and the time of arrival in 8 hexadecimal digits |
+//!
+//! Format 2 differs from format 1 only in saying that the job was sent along a single route, and so has no other copy.
 
 use corqtt_codec::namespace::GROUP_ADDRESS_PREFIX;
 use corqtt_codec::{MessageRef, PACKET_BYTES_MAX, TopicName};
-use corqtt_topics::Publisher;
+use corqtt_topics::{Publisher, Strategy};
 
+use super::buckets::known_bucket;
 use super::job::JobRecord;
 
 const USER_PROPERTY: u8 = 0x26;
-/// The length of the value, and its format.
-const VALUE_START: [u8; 3] = [0, 12, b'1'];
+const VALUE_LENGTH: [u8; 2] = [0, 1 + DIGITS as u8];
+const FORMAT_1: u8 = b'1';
+const FORMAT_2: u8 = b'2';
 const DIGITS: usize = 11;
 /// A job leaves this much of a packet for its wrapping, and for the signal that lends it.
 const RESERVE_BYTES: usize = 256 << 10;
@@ -59,7 +63,7 @@ pub(crate) fn is_address(topic: &str) -> bool {
 /// The message for `address`, with its properties in `buffer`. `None`: the job is too large.
 pub(crate) fn wrap<'a>(
     job: &Job<'a>,
-    address: &'a str,
+    (address, is_sole_copy): (&'a str, bool),
     buffer: &'a mut Vec<u8>,
 ) -> Option<MessageRef<'a>> {
     let (message, topic) = (job.message, job.message.topic.as_str());
@@ -70,7 +74,8 @@ pub(crate) fn wrap<'a>(
     buffer.push(USER_PROPERTY);
     buffer.extend(u16::try_from(topic.len()).ok()?.to_be_bytes());
     buffer.extend(topic.as_bytes());
-    buffer.extend(VALUE_START);
+    buffer.extend(VALUE_LENGTH);
+    buffer.push(if is_sole_copy { FORMAT_2 } else { FORMAT_1 });
     let value =
         u64::from(job.record.bucket.unwrap_or(0)) << 32 | u64::from(job.record.arrived_secs);
     let digit = |at: usize| b"0123456789abcdef"[(value >> (4 * at)) as usize % 16];
@@ -86,7 +91,7 @@ pub(crate) fn wrap<'a>(
 /// `None` for a message that is not wrapped.
 #[inline]
 pub(crate) fn unwrap<'a>(message: &MessageRef<'a>) -> Option<Job<'a>> {
-    let (topic, value, properties) = split(message)?;
+    let (topic, [_, value @ ..], properties) = split(message)?;
     Some(Job {
         message: MessageRef {
             topic: TopicName::trusted(str::from_utf8(topic).ok()?),
@@ -103,21 +108,32 @@ pub(crate) fn unwrap<'a>(message: &MessageRef<'a>) -> Option<Job<'a>> {
 
 /// The bucket of a wrapped job, for a fraction of the cost of [`unwrap`].
 #[inline]
-pub(crate) fn bucket_of(message: &MessageRef<'_>) -> Option<u16> {
-    Some(number(&split(message)?.1[..3])? as u16)
+pub(crate) fn bucket_of(strategy: Strategy, message: &MessageRef<'_>) -> Option<u16> {
+    let (topic, value, _) = split(message)?;
+    match strategy {
+        Strategy::HashClient => Some(number(&value[1..4])? as u16),
+        _ => Some(known_bucket(strategy, str::from_utf8(topic).ok()?, None)),
+    }
 }
 
-/// The topic, the digits, and the job's own properties.
+/// Whether a wrapped job was sent along a single route. A home that moves has two.
+pub(crate) fn is_sole_copy(message: &MessageRef<'_>) -> bool {
+    split(message).is_some_and(|(_, value, _)| value[0] == FORMAT_2)
+}
+
+/// The topic, the value, and the job's own properties.
 #[inline]
-fn split<'a>(message: &MessageRef<'a>) -> Option<(&'a [u8], &'a [u8; DIGITS], &'a [u8])> {
+fn split<'a>(message: &MessageRef<'a>) -> Option<(&'a [u8], &'a [u8; 1 + DIGITS], &'a [u8])> {
     if !is_address(message.topic.as_str()) {
         return None;
     }
     let rest = message.properties.strip_prefix(&[USER_PROPERTY])?;
     let (length, rest) = rest.split_first_chunk()?;
     let (topic, rest) = rest.split_at_checked(u16::from_be_bytes(*length).into())?;
-    let (digits, own) = rest.strip_prefix(&VALUE_START)?.split_first_chunk()?;
-    Some((topic, digits, own))
+    let (value, own) = rest
+        .strip_prefix(&VALUE_LENGTH)?
+        .split_first_chunk::<{ 1 + DIGITS }>()?;
+    matches!(value, [FORMAT_1 | FORMAT_2, ..]).then_some((topic, value, own))
 }
 
 #[inline]
@@ -133,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn format_1_stays_as_it_is() {
+    fn both_formats_stay_as_they_are() {
         let message = Message {
             topic: "a/b".into(),
             properties: (*b"\x03\0\x01t").into(),
@@ -150,18 +166,24 @@ mod tests {
         };
         let (address, mut buffer) = (address_of("$share/g/a/#"), Vec::new());
         assert_eq!(address, "$#/$groups/0/c496a2723d849b345cc73e307e15544d");
-        let wrapped = wrap(&job, &address, &mut buffer).expect("a small job");
-        assert_eq!(
-            wrapped.properties,
-            b"\x26\0\x03a/b\0\x0c1fe16b49d200\x03\0\x01t"
-        );
-        assert!(PublishProperties::may_be_forwarded(wrapped.properties));
-        let read = unwrap(&wrapped).expect("it is wrapped");
-        assert_eq!(
-            (read.message.to_message(), read.record),
-            (message.clone(), record)
-        );
-        assert_eq!(bucket_of(&wrapped), record.bucket);
+        for (is_sole, properties) in [
+            (false, b"\x26\0\x03a/b\0\x0c1fe16b49d200\x03\0\x01t"),
+            (true, b"\x26\0\x03a/b\0\x0c2fe16b49d200\x03\0\x01t"),
+        ] {
+            let wrapped = wrap(&job, (&*address, is_sole), &mut buffer).expect("a small job");
+            assert_eq!(wrapped.properties, properties);
+            assert!(PublishProperties::may_be_forwarded(wrapped.properties));
+            assert_eq!(is_sole_copy(&wrapped), is_sole);
+            let read = unwrap(&wrapped).expect("it is wrapped");
+            assert_eq!(
+                (read.message.to_message(), read.record),
+                (message.clone(), record)
+            );
+            for strategy in [Strategy::HashClient, Strategy::HashTopic, Strategy::Sticky] {
+                let bucket = known_bucket(strategy, "a/b", record.bucket);
+                assert_eq!(bucket_of(strategy, &wrapped), Some(bucket));
+            }
+        }
     }
 
     #[test]

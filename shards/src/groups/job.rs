@@ -15,7 +15,7 @@
 //! told from it by its first word, which is larger than any identifier.
 
 use corqtt_session::{Attempts, Now, Peeked};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 
 use super::buckets::BUCKET_BITS;
@@ -30,12 +30,12 @@ const NO_TIME: u32 = Peeked::IDENTIFIER_MAX + 1;
 /// A record's words, with room for a subscription identifier.
 pub(crate) type Words = SmallVec<u32, 8>;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Vec<u32>", into = "Vec<u32>")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "Vec<u32>")]
 pub(crate) struct JobRecord {
     /// The calendar time of its arrival in the group; 0 if that is unknown.
     pub(crate) arrived_secs: u32,
-    /// In an ordered group: the hash of its key. A store that completes a move after a crash does not know it.
+    /// In an ordered group: the bucket of its publisher, which only `hash-client` uses. A store that completes a move after a crash does not know it.
     pub(crate) bucket: Option<u16>,
     /// How many shards, or members of an ordered group, could not be sent the message.
     pub(crate) declines: u8,
@@ -124,9 +124,9 @@ impl From<Vec<u32>> for JobRecord {
     }
 }
 
-impl From<JobRecord> for Vec<u32> {
-    fn from(record: JobRecord) -> Self {
-        record.words().to_vec()
+impl Serialize for JobRecord {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.words().as_slice().serialize(serializer)
     }
 }
 

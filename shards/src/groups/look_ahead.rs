@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use corqtt_session::{Delivery, Held, StoredRange};
+use corqtt_topics::Strategy;
 
 use super::buckets::ANY_BUCKET;
 use super::home;
@@ -97,7 +98,12 @@ impl LookAhead {
     }
 
     /// `page` has its last sequence number and its jobs; `None` if the read has failed.
-    pub(crate) fn end_read(&mut self, ticket: u64, page: Option<(u64, Vec<ReadJob>)>) {
+    pub(crate) fn end_read(
+        &mut self,
+        ticket: u64,
+        strategy: Strategy,
+        page: Option<(u64, Vec<ReadJob>)>,
+    ) {
         let index = &mut self.index;
         let read = index.reading.take_if(|read| read.0 == ticket);
         let Some(((_, from), (upto, jobs))) = read.zip(page) else {
@@ -106,7 +112,7 @@ impl LookAhead {
         self.page.clear();
         for (seq, message, delivery) in jobs {
             if seq >= index.next {
-                let bucket = home::bucket_of(&message.as_ref());
+                let bucket = home::bucket_of(strategy, &message.as_ref());
                 index.jobs.push_back((seq, bucket.unwrap_or(ANY_BUCKET)));
             }
             self.page.insert(seq, (message, delivery));

@@ -3,6 +3,7 @@
 
 pub(crate) mod borrower;
 pub(crate) mod buckets;
+pub(crate) mod declined;
 pub(crate) mod group;
 pub(crate) mod home;
 pub(crate) mod job;

@@ -14,6 +14,7 @@ use corqtt_topics::{ShardId, Strategy, StreamSet};
 use foldhash::HashMap;
 
 use super::buckets::{ANY_BUCKET, BucketSet, Candidate, Owners};
+use super::declined::DeclinedKeys;
 use super::job::JobRecord;
 use super::look_ahead::LookAhead;
 use super::segments::Lent;
@@ -36,10 +37,12 @@ const _: () = assert!(u16::MAX.is_multiple_of(PROBE_PERIOD), "a count saturates"
 #[derive(Debug)]
 pub(crate) struct Owner {
     poll: Poll,
+    /// Decides the buckets, and so lasts as long as the ownership.
+    strategy: Strategy,
     inquiry: Option<Inquiry>,
     last_round: u64,
     channels: Vec<Channel>,
-    loans: BTreeMap<u64, OpenLoan>,
+    loans: HashMap<u64, OpenLoan>,
     last_loan: u64,
     holds: HashMap<u16, Hold>,
     /// The jobs that are back, of buckets with open loans and of those without.
@@ -52,6 +55,7 @@ pub(crate) struct Owner {
     /// A probe has failed, and no job has been done since.
     probes_fail: bool,
     pub(crate) look_ahead: LookAhead,
+    pub(crate) declined: DeclinedKeys,
     /// The members on reachable shards, in the order of the candidates of `owners`.
     seats: Vec<Seat>,
     owners: Owners,
@@ -163,17 +167,18 @@ pub(crate) struct Settled {
 
 /// Inquiries and channels.
 impl Owner {
-    pub(crate) fn new(id: u64, term: u64) -> Self {
+    pub(crate) fn new(id: u64, term: u64, strategy: Strategy) -> Self {
         let mut owner = Self {
             poll: Poll {
                 owner: id,
                 term,
                 round: None,
             },
+            strategy,
             inquiry: None,
             last_round: 0,
             channels: Vec::new(),
-            loans: BTreeMap::new(),
+            loans: HashMap::default(),
             last_loan: 0,
             holds: HashMap::default(),
             back: BTreeMap::new(),
@@ -182,6 +187,7 @@ impl Owner {
             doomed: BTreeMap::new(),
             probes_fail: false,
             look_ahead: LookAhead::default(),
+            declined: DeclinedKeys::default(),
             seats: Vec::new(),
             owners: Owners::default(),
             stamp: 0,
@@ -190,6 +196,10 @@ impl Owner {
         };
         owner.inquire();
         owner
+    }
+
+    pub(crate) const fn strategy(&self) -> Strategy {
+        self.strategy
     }
 
     /// The jobs that this owner has kept, in no order.
@@ -334,7 +344,9 @@ impl Owner {
                 .iter()
                 .filter(|(_, loan)| loan.channel == channel.id);
             let open = open.map(|(number, loan)| (*number, loan.record, loan.kept.is_none()));
-            for (number, record, has_moved) in Vec::from_iter(open) {
+            let mut open = Vec::from_iter(open);
+            open.sort_unstable_by_key(|(number, ..)| *number);
+            for (number, record, has_moved) in open {
                 has_strays |= has_moved;
                 self.end_loan(at, number, Some(record));
             }
@@ -444,12 +456,8 @@ impl Owner {
     }
 
     /// The member for a bucket's job that so many have declined; `None` if that is all of them.
-    pub(crate) fn seat_for(
-        &mut self,
-        strategy: Strategy,
-        bucket: u16,
-        declines: u8,
-    ) -> Option<Seat> {
+    pub(crate) fn seat_for(&mut self, bucket: u16, declines: u8) -> Option<Seat> {
+        let strategy = self.strategy;
         if declines == 0 {
             let seat = self.seats[self.owners.owner(strategy, bucket)?];
             if self.doomed.is_empty() {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::namespace;
-use corqtt_session::{SessionKind, Unsent};
+use corqtt_session::{Receipt, SessionKind, Unsent};
 use serde::{Deserialize, Serialize};
 
 use super::home;
@@ -117,6 +117,8 @@ pub(crate) struct Lent {
     pub(crate) segment: SessionSlot,
     pub(crate) generation: u32,
     pub(crate) message: Unsent,
+    /// Lets the publisher's PUBACK go once a member has done the job. Otherwise the commit does.
+    pub(crate) publisher: Receipt,
 }
 
 impl Segment {

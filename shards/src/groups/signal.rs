@@ -193,7 +193,10 @@ impl Signal {
         let Self::Batch(batch) = self else {
             return bytes;
         };
-        for copy in batch.loans.iter().filter_map(|loan| loan.copy.as_ref()) {
+        let copies = || batch.loans.iter().filter_map(|loan| loan.copy.as_ref());
+        // a wrapping is longer than a body's own fields
+        bytes.reserve(copies().map(|copy| copy.as_ref().size()).sum());
+        for copy in copies() {
             let message = Job::of_entry(copy.as_ref(), &[]).message;
             let body = Body {
                 topic: message.topic.as_str(),

@@ -216,7 +216,13 @@ impl OpenBatch {
         self.message_bytes += bytes;
     }
 
-    /// Adds a change from a session's journal, or cancels the message that the change dequeues.
+    /// Whether an acknowledgement can still take this message out.
+    pub(crate) fn is_in_flight(&self, session: SessionSlot, seq: u64) -> bool {
+        self.in_flight.contains(session, seq)
+    }
+
+    /// Adds a change from a session's journal, or cancels the message that the change dequeues. A job that `is_lent` counts as
+    /// in flight without a packet id.
     ///
     /// `client_id` clones an `Arc`, so it is called only for a change that is added.
     #[inline(always)]
@@ -224,16 +230,16 @@ impl OpenBatch {
         &mut self,
         session: SessionSlot,
         client_id: impl FnOnce() -> Arc<str>,
-        change: Change,
+        (change, is_lent): (Change, bool),
         now_ms: u64,
     ) {
         match &change {
             Change::Enqueued {
                 seq,
                 delivery,
-                packet_id: Some(_),
+                packet_id,
                 ..
-            } if delivery.qos == QoS::AtLeastOnce => {
+            } if is_lent || packet_id.is_some() && delivery.qos == QoS::AtLeastOnce => {
                 let position = self.position_count();
                 self.in_flight.insert(session, *seq, position as u32);
                 self.delay.handle_sent(session, *seq, position, now_ms);
@@ -354,7 +360,7 @@ mod tests {
                 packet_id: PacketId::new(seq as u16),
             };
             batch.note_sent_transfer(session, client_id(), seq);
-            batch.push_change(session, client_id, change, 1);
+            batch.push_change(session, client_id, (change, false), 1);
         }
         batch.push_dequeued(session, client_id, 1, 1);
         assert!(batch.is_held());

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A session without a client as a segment of a shared group's backlog. The shard takes messages from anywhere in its head.
 
-use corqtt_codec::MessageRef;
+use corqtt_codec::{MessageRef, QoS};
 
 use super::Unsent;
-use crate::Session;
+use crate::{Change, Receipt, Session, SessionKind};
 
 /// A segment that is being served reads pages until its head has this many messages, or takes this much memory.
 pub const LOOK_AHEAD_MESSAGES: usize = 4096;
@@ -66,6 +66,26 @@ impl Session {
         self.peek(self.queue.head.len().checked_sub(1)?)
     }
 
+    /// Whether the change adds a QoS 1 job to the home of an ordered group that is about to lend it. Only a home gets messages
+    /// outside its shared subscription.
+    #[inline]
+    #[must_use]
+    pub fn is_about_to_lend(&self, change: &Change) -> bool {
+        self.kind == SessionKind::Segment
+            && self.queue.is_served
+            && self.queue.paged.is_none()
+            && matches!(change, Change::Enqueued { delivery, .. }
+                if delivery.qos == QoS::AtLeastOnce && delivery.group.is_none())
+    }
+
+    /// The receipt that [`Self::lend`] leaves to the commit.
+    #[inline]
+    #[must_use]
+    pub fn stored_receipt(&self, position: usize) -> Receipt {
+        let queued = self.queue.head.get(position).filter(|_| self.durable);
+        queued.map_or_else(Receipt::default, |queued| queued.receipt)
+    }
+
     /// Takes a message out of the head. The store keeps it until [`Session::give_up`].
     #[inline]
     pub fn lend(&mut self, position: usize) -> Option<Unsent> {
@@ -82,7 +102,7 @@ impl Session {
         let mut unsent = queued.into_unsent();
         if self.durable {
             // the commit resolves this receipt
-            unsent.receipt = crate::Receipt::default();
+            unsent.receipt = Receipt::default();
         }
         Some(unsent)
     }

@@ -180,7 +180,9 @@ impl Shard {
             .held()
             .iter()
             .filter(|(ticket, _)| !tickets.contains(*ticket));
-        for (ticket, loan) in Vec::from_iter(gone.map(|(ticket, loan)| (*ticket, *loan))) {
+        let mut gone = Vec::from_iter(gone.map(|(ticket, loan)| (*ticket, *loan)));
+        gone.sort_unstable_by_key(|(_, loan)| loan.number);
+        for (ticket, loan) in gone {
             // a job that has moved is complete, or stays with a member that is gone
             let Some(receipt) = loan.receipt else {
                 let now_ms = self.now.mono_ms;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corqtt_codec::{Message, MessageId, MessageRef, TopicFilter};
 use corqtt_port::routes::TRANSFER;
 use corqtt_session::{DropReason, Frame, Outgoing};
-use corqtt_topics::{Matches, Publisher, StreamSet, scatter};
+use corqtt_topics::{Matches, Publisher, Strategy, StreamSet, scatter};
 
 use super::admit::may_wait;
 use super::dispatch::Pass;
@@ -14,7 +14,7 @@ use super::segments::{CLAIM_MS, SUBSCRIPTION};
 use crate::flows::route::deliver::plain_grant;
 use crate::groups::buckets::{bucket_of, is_ordered};
 use crate::groups::group::Group;
-use crate::groups::home::{Job, address_of, is_address, unwrap, wrap};
+use crate::groups::home::{Job, address_of, is_address, is_sole_copy, unwrap, wrap};
 use crate::groups::job::JobRecord;
 use crate::groups::segments::Kind;
 use crate::groups::table::Sending;
@@ -185,7 +185,10 @@ impl Shard {
                 index: routed.index,
                 moves: routed.moves,
                 ignores_full_store: routed.ignores_full_store,
-                ..Routed::without_receipt()
+                // as for a persistent subscriber, the member's PUBACK may spare the commit
+                safe_after: routed.safe_after,
+                receipt: routed.receipt.take(),
+                ..Routed::default()
             };
             // jobs that were pending may still wait for their intent records
             if waiting.is_some() && !self.persistence.forwards().is_empty() {
@@ -194,14 +197,16 @@ impl Shard {
             let (message, is_accepted) = (*outgoing.message(), outgoing.is_accepted());
             let job = Job { message, record };
             self.send_home(&mut sending, &job, (publisher, is_accepted), &mut of_job);
+            (routed.receipt, routed.safe_after) = (of_job.receipt.take(), of_job.safe_after);
+            routed.stored |= std::mem::take(&mut of_job.stored);
             self.join_copy(of_job, routed);
         }
         self.groups.put_sending(sending);
         true
     }
 
-    /// Takes a job that has come for a home which is not here. An empty home may end just as a member subscribes on another node,
-    /// whose publishers still have its route. The next home's owner pulls the job.
+    /// Takes a job that has come for a home which is not here. An empty home may end while a job is on its way, and be founded
+    /// again on any node. That home's owner pulls the job.
     #[cold]
     pub(crate) fn admit_homeless(
         &mut self,
@@ -213,8 +218,9 @@ impl Shard {
         let (publisher, all) = (Publisher::default(), StreamSet::ALL);
         self.router
             .matches_plain(message, publisher, all, &mut home);
-        // a home that has moved has got the job too
-        let Some(job) = unwrap(message).filter(|_| home.is_empty()) else {
+        // a home that has moved has got the other copy; a relayed job follows all routes too
+        let has_copy = !is_sole_copy(message) || routed.only_recipient().is_some();
+        let Some(job) = unwrap(message).filter(|_| home.is_empty() || !has_copy) else {
             return;
         };
         let groups = self.router.topics().groups_from(0);
@@ -249,8 +255,13 @@ impl Shard {
     ) -> Option<JobRecord> {
         let strategy = self.router.topics().group(filter)?.strategy();
         let key = (message.topic.as_str(), publisher.client_id_hash);
+        // a job has its topic anyway, so it has the key of every strategy; release 0.6.0 expects that of the current one
+        let recorded = match self.writes_job_records() {
+            true => Strategy::HashClient,
+            false => strategy,
+        };
         (is_ordered(strategy) && may_wait(message) && self.groups.is_on()).then(|| JobRecord {
-            bucket: Some(bucket_of(strategy, key.0, key.1)),
+            bucket: Some(bucket_of(recorded, key.0, key.1)),
             ..JobRecord::new(self.now)
         })
     }
@@ -288,7 +299,9 @@ impl Shard {
         routed: &mut Routed,
     ) {
         let address = sending.probe.as_ref().map_or("", |probe| &probe.topic);
-        let Some(message) = wrap(job, address, &mut sending.properties) else {
+        let hits = &sending.matches.hits;
+        let routes = sending.matches.streams().iter().count() + usize::from(!hits.is_empty());
+        let Some(message) = wrap(job, (address, routes == 1), &mut sending.properties) else {
             self.metrics.count_drop(DropReason::CopyTooLarge);
             routed.refused = true;
             return;

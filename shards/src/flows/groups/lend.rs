@@ -93,6 +93,7 @@ impl Shard {
         let lent = Lent {
             segment: waiting.segment,
             generation: entry.generation,
+            publisher: entry.session.stored_receipt(waiting.position),
             message: entry.session.lend(waiting.position)?,
         };
         self.meter_queue(waiting.segment);

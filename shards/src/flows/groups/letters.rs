@@ -9,8 +9,10 @@ use corqtt_codec::{
 use corqtt_session::{Frame, Outgoing, Receipt, SessionKind, Unsent};
 use corqtt_topics::{Publisher, StreamSet};
 
+use super::lend::Waiting;
 use crate::caller::{Outcome, ReplyTo, reply};
 use crate::flows::route::answers::Answers;
+use crate::groups::home::Job;
 use crate::outputs::letter::{Content, DeadLetter, GROUP_SOURCE, list_of, source_of_group};
 use crate::outputs::sessions::{Claim, Intake};
 use crate::outputs::{Lane, Layout, Output, OutputKind, list_message};
@@ -53,21 +55,47 @@ impl Shard {
         }
     }
 
+    /// Sets a job aside that no connected member of its ordered group may get, so that its key goes on. Returns false if it stays.
+    #[cold]
+    pub(super) fn set_declined_aside(&mut self, filter: &str, waiting: Waiting) -> bool {
+        let Some(lent) = self.take_waiting(waiting) else {
+            return false;
+        };
+        let reason = "declined: no connected worker may read it, or it is too large for them";
+        let message = Job::of_entry(lent.message.message.as_ref(), &[]).message;
+        self.write_letter(filter, &message, String::new(), reason.to_owned());
+        self.remove_moved(&lent);
+        true
+    }
+
     /// Stores a job that has been taken from `member`. Call this before the member's changes are recorded, so that no commit has
     /// the removal without the letter.
     pub(super) fn set_job_aside(&mut self, member: SessionSlot, job: &Unsent, reason: String) {
-        let (message, group) = (
-            job.message.as_ref(),
-            job.group.as_deref().unwrap_or_default(),
-        );
+        let client_id = namespace::split_id(self.sessions[member].session.client_id()).1;
+        let group = job.group.as_deref().unwrap_or_default();
+        match self.write_letter(group, &job.message.as_ref(), client_id.to_owned(), reason) {
+            Some(spool) if job.receipt != Receipt::default() => {
+                self.await_spools(Claim::Of(spool), vec![Waiter::Receipt(job.receipt)]);
+            }
+            _ => self.receipt_done(job.receipt),
+        }
+    }
+
+    /// Returns the letter's spool; `None` if the letter is dropped.
+    fn write_letter(
+        &mut self,
+        group: &str,
+        message: &MessageRef<'_>,
+        client_id: String,
+        reason: String,
+    ) -> Option<SessionSlot> {
         let output = self.node.outputs().get(OutputKind::DeadLetters.name());
         // The writer of other dead letters drops the oldest within seconds. A quarter more lets a burst wait for that.
         let bytes_max = output.bytes_max().unwrap_or(BYTES_MAX);
         if output.size().bytes + message.size() as u64 > bytes_max + bytes_max / 4 {
             output.count_dropped(1);
-            return self.receipt_done(job.receipt);
+            return None;
         }
-        let client_id = namespace::split_id(self.sessions[member].session.client_id()).1;
         let letter = DeadLetter {
             at_ms: self.now.wall_ms,
             reason,
@@ -76,7 +104,7 @@ impl Shard {
                 topic: message.topic.as_str().to_owned(),
                 qos: message.qos.bits(),
                 properties: message.properties.to_vec(),
-                client_id: client_id.to_owned(),
+                client_id,
             },
             payload: message.payload.bytes.to_vec(),
         };
@@ -86,9 +114,7 @@ impl Shard {
         self.append(spool, id, borrowed(&list_message(&letter.encode())));
         self.measure_outputs();
         self.budget.spend(1);
-        if job.receipt != Receipt::default() {
-            self.await_spools(Claim::Of(spool), vec![Waiter::Receipt(job.receipt)]);
-        }
+        Some(spool)
     }
 
     /// Gives a dead letter to its group alone, and answers when a publisher would get its PUBACK. `Outcome::NotHere`: the group

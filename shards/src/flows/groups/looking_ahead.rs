@@ -52,7 +52,7 @@ impl Shard {
                 continue;
             }
             let qos = owner.look_ahead.message(seq).map(|held| held.as_ref().qos);
-            let seat = owner.seat_for(group.members.strategy, bucket, 0);
+            let seat = owner.seat_for(bucket, 0);
             let Some(seat) = seat.filter(|seat| {
                 owner.may_lend(seat, bucket, qos.is_some_and(|qos| seat.moves(qos)))
             }) else {
@@ -138,7 +138,8 @@ impl Shard {
         let mut group = self.groups.take(&filter);
         if let Some(owner) = &mut group.order.owner {
             let page = page.map(|page| (page.upto, self.held_messages(page.messages)));
-            owner.look_ahead.end_read(ticket, page);
+            let strategy = owner.strategy();
+            owner.look_ahead.end_read(ticket, strategy, page);
         }
         self.groups.put(group);
     }

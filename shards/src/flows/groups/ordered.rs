@@ -40,10 +40,21 @@ impl Shard {
                 break;
             }
             if group.order.inbox.is_empty() {
+                self.store_waiting_jobs(group);
                 return Pass::Complete;
             }
         }
         Pass::Interrupted
+    }
+
+    /// The open batch is held for a home's new jobs, but not for one that could not be lent.
+    fn store_waiting_jobs(&mut self, group: &Group) {
+        if let Some(home) = group.segments.home()
+            && let Some(newest) = self.sessions[home].session.peek_last()
+            && self.persistence.batch().is_in_flight(home, newest.seq)
+        {
+            self.persistence.batch_mut().end_hold();
+        }
     }
 
     /// Whether the group has to be served again soon, and when at the latest if a signal waits.

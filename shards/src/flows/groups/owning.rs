@@ -7,8 +7,9 @@ use corqtt_topics::{Strategy, StreamSet};
 use super::dispatch::Pass;
 use super::lend::Waiting;
 use crate::groups::buckets::{ANY_BUCKET, BucketSet, is_ordered, known_bucket};
+use crate::groups::declined::Verdict;
 use crate::groups::group::Group;
-use crate::groups::home::{self, Job};
+use crate::groups::home;
 use crate::groups::job::JobRecord;
 use crate::groups::owner::{Owner, Returned, Seat, Settled};
 use crate::groups::segments::{Kind, Lent};
@@ -36,16 +37,18 @@ impl Shard {
             self.hand_overs.is_moving(session)
                 && (kind == Kind::Home || self.groups.lent_count(session) > 0)
         };
-        let mut segments = group.segments.all().iter();
-        if !is_ordered(group.members.strategy)
-            || group.segments.home().is_none()
-            || segments.any(|each| is_leaving(each.session, each.kind))
-        {
+        let (mut segments, strategy) = (group.segments.all().iter(), group.members.strategy);
+        let stays = group.segments.home().is_some()
+            && !segments.any(|each| is_leaving(each.session, each.kind));
+        // after a change of the strategy, the members first finish their loans
+        let owner = group.order.owner.as_ref();
+        if !stays || owner.is_some_and(|it| it.strategy() != strategy && !it.has_loans()) {
             self.end_ownership(group);
-        } else if let Some(owner) = &mut group.order.owner {
+        }
+        if let Some(owner) = &mut group.order.owner {
             owner.polled_ms = owner.polled_ms.filter(|_| !has_changed);
-        } else if self.may_change_backlog() {
-            let owner = Owner::new(self.router.random(), self.fence.applied());
+        } else if stays && is_ordered(strategy) && self.may_change_backlog() {
+            let owner = Owner::new(self.router.random(), self.fence.applied(), strategy);
             group.order.owner = Some(Box::new(owner));
         }
     }
@@ -71,7 +74,12 @@ impl Shard {
     pub(super) fn handle_status(&mut self, group: &mut Group, from: Place, status: Status) {
         let (channel, is_peer) = (status.channel, self.config.is_node(from.stream));
         let settled = match &mut group.order.owner {
-            Some(owner) => owner.handle_status(from, is_peer, status),
+            Some(owner) => {
+                if !status.done.is_empty() {
+                    owner.declined.handle_success(self.now.mono_ms);
+                }
+                owner.handle_status(from, is_peer, status)
+            }
             None => Settled {
                 is_unknown: true,
                 ..Settled::default()
@@ -79,7 +87,9 @@ impl Shard {
         };
         self.budget.spend(1 + settled.done.len() as i64 / 4);
         for lent in settled.done {
+            let publisher = lent.publisher;
             self.settle(lent, false);
+            self.receipt_done(publisher);
         }
         if settled.is_unknown {
             let to = (StreamSet::of(from.stream), Some(from.shard));
@@ -101,7 +111,9 @@ impl Shard {
             owner.continue_inquiry(routed | reachable);
             if !owner.is_inquiring() && !self.persistence.batch().is_overfull() {
                 self.put_in_front(group, &mut owner);
-                pass = self.lend_jobs(group, &mut owner);
+                if owner.strategy() == group.members.strategy {
+                    pass = self.lend_jobs(group, &mut owner);
+                }
             }
             let is_due = |at_ms| at_ms + POLL_MS <= now_ms && self.has_work_as_owner(group, &owner);
             if owner.polled_ms.is_none_or(is_due) {
@@ -149,7 +161,7 @@ impl Shard {
             while !self.hand_overs.is_moving(segment)
                 && let Some(waiting) = self.peek_dropping_stale(segment, position)
             {
-                let bucket = self.bucket_of_waiting(group.members.strategy, waiting);
+                let bucket = self.bucket_of_waiting(owner.strategy(), waiting);
                 match buckets.contains(bucket) || buckets.contains(ANY_BUCKET) {
                     true => later.extend(
                         self.take_waiting(waiting)
@@ -199,6 +211,7 @@ impl Shard {
     }
 
     fn lend_jobs(&mut self, group: &mut Group, owner: &mut Owner) -> Pass {
+        owner.declined.forget_old(self.now.mono_ms);
         if let Some(home) = group.segments.home() {
             let state = &self.sessions[home].session;
             let (first, range) = (state.peek(0).map(|job| job.seq), state.stored_range());
@@ -262,19 +275,22 @@ impl Shard {
         segment: SessionSlot,
         passed_over: &mut BucketSet,
     ) -> Scan {
-        let (strategy, mut position) = (group.members.strategy, 0);
+        let (strategy, mut position) = (owner.strategy(), 0);
         while *free_seats > 0
             && position < LOOK_AHEAD_MESSAGES
             && let Some(peeked) = self.sessions[segment].session.peek(position)
         {
-            if home::bucket_of(&peeked.message).is_some_and(|bucket| passed_over.contains(bucket)) {
+            let (seq, bucket) = (peeked.seq, home::bucket_of(strategy, &peeked.message));
+            if bucket.is_some_and(|bucket| passed_over.contains(bucket)) {
                 position += 1;
                 continue;
             }
             let Some(waiting) = self.peek_dropping_stale(segment, position) else {
                 break;
             };
-            let bucket = self.bucket_of_waiting(strategy, waiting);
+            let peeked = self.sessions[segment].session.peek(position);
+            let bucket = (bucket.filter(|_| peeked.is_some_and(|job| job.seq == seq)))
+                .unwrap_or_else(|| self.bucket_of_waiting(strategy, waiting));
             let is_next = match bucket {
                 ANY_BUCKET => passed_over.is_empty(),
                 _ => !passed_over.contains(bucket),
@@ -289,15 +305,9 @@ impl Shard {
                 position += 1;
                 continue;
             }
-            if is_next {
-                let Some(seat) = owner.seat_for(strategy, bucket, waiting.record.declines) else {
-                    self.move_to_declined(group, waiting);
-                    continue;
-                };
-                if self.lend_to_seat(group, owner, &seat, (waiting, bucket)) {
-                    *free_seats -= usize::from(!owner.has_room(&seat));
-                    continue;
-                }
+            if is_next && self.offer_job(group, (&mut *owner, &mut *free_seats), (waiting, bucket))
+            {
+                continue;
             }
             if bucket == ANY_BUCKET || strategy == Strategy::Sticky {
                 return Scan::Ended(Pass::Complete);
@@ -320,6 +330,36 @@ impl Shard {
         })
     }
 
+    /// Lends the first job of a bucket, or sets it aside. Returns false if it has to wait.
+    fn offer_job(
+        &mut self,
+        group: &mut Group,
+        (owner, free_seats): (&mut Owner, &mut usize),
+        (mut waiting, bucket): (Waiting, u16),
+    ) -> bool {
+        let mut seat = owner.seat_for(bucket, waiting.record.declines);
+        let is_declined = seat.is_none();
+        if is_declined {
+            let settings = &self.config.mqtt.groups;
+            let patience_ms = (settings.attempts_max_of(&group.filter) > 0)
+                .then(|| settings.long_hold_secs(&group.filter).0 * 1000);
+            match owner.declined.judge(bucket, patience_ms, self.now.mono_ms) {
+                Verdict::Retry => (seat, waiting.record.declines) = (owner.seat_for(bucket, 0), 0),
+                Verdict::SetAside => return self.set_declined_aside(&group.filter, waiting),
+                Verdict::Wait => {}
+            }
+        }
+        let is_lent = |seat: &Seat| self.lend_to_seat(group, owner, seat, (waiting, bucket));
+        let Some(seat) = seat.filter(is_lent) else {
+            return false;
+        };
+        if is_declined {
+            owner.declined.handle_retried(bucket);
+        }
+        *free_seats -= usize::from(!owner.has_room(&seat));
+        true
+    }
+
     fn bucket_of_waiting(&self, strategy: Strategy, waiting: Waiting) -> u16 {
         let message = self.message_of(waiting);
         let topic = message.map_or("", |message| message.topic.as_str());
@@ -334,21 +374,18 @@ impl Shard {
         seat: &Seat,
         (waiting, bucket): (Waiting, u16),
     ) -> bool {
-        let moves = self
-            .message_of(waiting)
-            .is_some_and(|message| seat.moves(message.qos));
+        let peeked = self.sessions[waiting.segment]
+            .session
+            .peek(waiting.position);
+        let (moves, bytes) = peeked.map_or((false, 0), |job| {
+            (seat.moves(job.message.qos), job.message.size())
+        });
         let may_lend = owner.may_lend(seat, bucket, moves);
         let Some(lent) = may_lend.then(|| self.take_waiting(waiting)).flatten() else {
             return false;
         };
         self.budget.spend(1);
-        let record = JobRecord {
-            bucket: Some(bucket).filter(|bucket| *bucket != ANY_BUCKET),
-            ..waiting.record
-        };
-        let bytes = Job::of_entry(lent.message.message.as_ref(), &[])
-            .message
-            .size();
+        let record = waiting.record;
         let (number, Place { stream, shard }) = (owner.next_loan(), seat.place);
         let (mut kept, mut mark) = (None, None);
         if !moves {

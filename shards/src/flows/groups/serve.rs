@@ -207,9 +207,7 @@ impl Shard {
     /// Follows a change of the rules, which may let a member on any node read more.
     #[cold]
     pub(crate) fn retry_all_declined(&mut self) {
-        let has_declined =
-            |group: &&Group| self.count_waiting(group, |kind| kind == Kind::Declined) > 0;
-        let groups = self.groups.iter().filter(has_declined);
+        let groups = self.groups.iter().filter(|group| self.has_declined(group));
         for filter in Vec::from_iter(groups.map(|group| group.filter.clone())) {
             let mut group = self.groups.take(&filter);
             group.times.retry_declined_after_pause(self.now.mono_ms);
@@ -217,10 +215,14 @@ impl Shard {
         }
     }
 
+    fn has_declined(&self, group: &Group) -> bool {
+        group.has_declined_key() || self.count_waiting(group, |kind| kind == Kind::Declined) > 0
+    }
+
     /// Has the declined messages served again if that is due. Returns when it is due next.
     fn retry_declined(&self, group: &mut Group) -> Option<u64> {
         let now_ms = self.now.mono_ms;
-        if self.count_waiting(group, |kind| kind == Kind::Declined) == 0 {
+        if !self.has_declined(group) {
             group.times.handle_retried(now_ms);
             return None;
         }
@@ -230,6 +232,9 @@ impl Shard {
         if group.times.retry_ms() <= now_ms {
             group.times.handle_retried(now_ms);
             group.segments.retry_declined();
+            if let Some(owner) = &mut group.order.owner {
+                owner.declined.retry_all();
+            }
         }
         Some(group.times.retry_ms())
     }

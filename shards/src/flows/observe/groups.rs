@@ -10,6 +10,7 @@ use corqtt_session::Window;
 use corqtt_topics::{GroupView, Subscription};
 
 use crate::groups::home::Job;
+use crate::groups::job::JobRecord;
 use crate::groups::segments::{Kind, Segment};
 use crate::observe::group_report::{GroupPart, GroupSelection, MemberReport, SegmentReport};
 use crate::observe::listing::{COPY_COST, Cost};
@@ -123,8 +124,11 @@ impl Shard {
     fn begin_group_part(&self, filter: &Arc<str>, is_first: bool, cost: &mut Cost) -> GroupPart {
         let view = self.router.topics().group(filter);
         let group = self.groups.get(filter).filter(|_| is_first);
+        let has_declined_key = group.is_some_and(|group| group.has_declined_key());
         let segments = group.iter().flat_map(|group| group.segments.all());
-        let segments = Vec::from_iter(segments.map(|segment| self.describe_segment(segment)));
+        let segments = Vec::from_iter(
+            segments.map(|segment| self.describe_segment(segment, has_declined_key)),
+        );
         cost.add((1 + segments.len()) * COPY_COST, filter.len());
         GroupPart {
             filter: filter.clone(),
@@ -144,12 +148,17 @@ impl Shard {
         }
     }
 
-    fn describe_segment(&self, segment: &Segment) -> SegmentReport {
+    fn describe_segment(&self, segment: &Segment, has_declined_key: bool) -> SegmentReport {
         let state = &self.sessions[segment.session].session;
+        // an ordered group keeps a declined job in its place, which is before the home
+        let mut jobs = (0..).map_while(|position| state.peek(position));
+        let holds_key = has_declined_key
+            && segment.kind < Kind::Home
+            && jobs.any(|job| JobRecord::of_entry(job.ids).declines > 0);
         let taken_ms = self.groups.taken_ms(segment.session);
         SegmentReport {
             client_id: segment.client_id.clone(),
-            is_declined: segment.kind == Kind::Declined,
+            is_declined: segment.kind == Kind::Declined || holds_key,
             messages: state.queue_len() as u64,
             bytes: state.queue_bytes() as u64,
             age_secs: self.waited_secs(segment).unwrap_or(0).into(),

@@ -41,10 +41,11 @@ impl Shard {
         let generation = slot.generation;
         let now_ms = self.now.mono_ms;
         for change in changes {
+            let is_lent = slot.session.is_about_to_lend(&change);
             let client_id = || slot.client_id();
             self.persistence
                 .batch_mut()
-                .push_change(session, client_id, change, now_ms);
+                .push_change(session, client_id, (change, is_lent), now_ms);
         }
         slot.effects += effects.len() as u32;
         self.persistence
