@@ -29,6 +29,7 @@ use super::passwd::document::Document;
 use super::passwd::edit as file;
 use super::password::{NewPassword, Scheme};
 use super::policy::{Client, Explanation, ListedRole};
+use super::roles::NodeRoles;
 use super::service::Command;
 use super::shared_users::{all_retired, deleted};
 use super::source::Account;
@@ -143,9 +144,10 @@ impl Admin {
         }
     }
 
-    pub async fn users(&self) -> Result<Vec<Listed>, EditError> {
+    /// With `only`, users of other names may be left out.
+    pub async fn users(&self, only: Option<&str>) -> Result<Vec<Listed>, EditError> {
         match self.users_file() {
-            Some(_) => Ok(file::users(&*self.document().await?)),
+            Some(_) => Ok(file::users(&*self.document().await?, only)),
             None => {
                 self.ask(|chain| async move { chain.primary().users().await })
                     .await
@@ -272,7 +274,10 @@ impl Admin {
         edit: Edit,
         tenant: Option<String>,
         cluster: Option<Proposer>,
+        node_roles: NodeRoles,
     ) -> Result<(), EditError> {
+        let roles = edit.new_roles().unwrap_or_default();
+        node_roles.check(roles).map_err(EditError::Invalid)?;
         // a task of its own, so that a caller who hangs up leaves no half of a change
         let task = tokio::spawn(async move {
             let turn = self.turn.lock().await;
@@ -293,7 +298,7 @@ impl Admin {
                 (Some(_), None) => {
                     let loader = self.loader.clone();
                     let entry = move |document: &Document| {
-                        let entry = file::apply(document, document.user(&key).cloned(), edit)?;
+                        let entry = file::apply(document, document.user(&key), edit)?;
                         Ok([(key, entry)].into())
                     };
                     blocking(move || loader.change(entry)).await?;

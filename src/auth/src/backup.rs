@@ -92,11 +92,11 @@ impl Restoration {
         let takes_keys =
             has_other_keys && present.is_unedited() && present.keys_checksum().is_none();
         let base = if takes_keys { &saved } else { present };
-        for (user, _) in present.users() {
+        for user in present.names() {
             users.entry(user.to_owned()).or_default();
         }
         let mut changes = users.clone();
-        changes.retain(|user, entry| base.user(user) != entry.as_ref());
+        changes.retain(|user, entry| base.user(user) != *entry);
         let restored = match changes.is_empty() {
             true if !takes_keys => base.clone(),
             true => present.marked_as_edited(base.clone()),

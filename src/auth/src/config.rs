@@ -20,10 +20,12 @@ use serde_json::{Value, json};
 use super::file_rules::{Warnings, read_rules};
 use super::list::List;
 use super::login_hook::LoginHook;
-use super::passwd::edit::Entries;
+use super::passwd::document::Document;
+use super::passwd::edit::{self as file, Entries};
+use super::passwd::has_text;
 use super::password::Scheme;
 use super::roles::{Role, Roles};
-use super::source::{self, Source};
+use super::source::{self, Records, Source, UserInputs};
 use super::{cache, one_line};
 
 pub(super) use usage::SourceUsage;
@@ -64,7 +66,12 @@ impl Config {
         let list = list.map_err(|error| one_line(&error));
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for (index, (name, of_source)) in settings.sources.sources.iter().enumerate() {
-            let file = SourceFile::read(of_source, settings.conf_dir.as_deref());
+            let file = SourceFile::read(
+                of_source,
+                settings.conf_dir.as_deref(),
+                None,
+                &Records::default(),
+            );
             match file.and_then(|file| SourceUsage::new(settings, index).check(file, of_source)) {
                 Ok(file) if !file.checks_logins() && settings.sources.sources.len() > 1 => errors.push(format!(
                     "{}: auth-mode is 0, so this source would admit the clients of all others; set it to 1 or 2",
@@ -179,8 +186,8 @@ pub(super) struct SourceFile {
     pub(super) paths: Vec<PathBuf>,
     /// What must be the same on all nodes, in the shape of the file. It may hold secrets.
     pub(super) compared: Value,
-    /// Its text, if the users are in it.
-    users_text: Option<String>,
+    /// `Some` if the users are in it.
+    document: Option<Arc<Document>>,
 }
 
 impl SourceFile {
@@ -189,8 +196,21 @@ impl SourceFile {
         path.expect("the settings require a file when authentication is on")
     }
 
-    /// `conf_dir` is the folder of the settings file.
-    pub(super) fn read(settings: &AuthSettings, conf_dir: Option<&Path>) -> Result<Self, String> {
+    /// `conf_dir` is the folder of the settings file. What is unchanged of `known` and `earlier` is not read or compiled again.
+    pub(super) fn read(
+        settings: &AuthSettings,
+        conf_dir: Option<&Path>,
+        known: Option<Arc<Document>>,
+        earlier: &Records,
+    ) -> Result<Self, String> {
+        let overrides = &Entries::new();
+        let inputs = UserInputs {
+            document: None,
+            overrides,
+            earlier,
+        };
+        let of_document =
+            |document| Self::of_document(settings, conf_dir, document, overrides, earlier);
         if settings.source == AuthSource::Free {
             let mode = if settings.way == AuthWay::ClientId {
                 2
@@ -204,11 +224,14 @@ impl SourceFile {
             return Self::parse(
                 &of_hook,
                 conf_dir,
-                format!("{{auth-mode: {mode}, acl-mode: {mode}}}"),
-                &Entries::new(),
+                &format!("{{auth-mode: {mode}, acl-mode: {mode}}}"),
+                inputs,
             );
         }
         let path = Self::path(settings);
+        if let Some(known) = known.as_ref().filter(|known| has_text(path, known.text())) {
+            return of_document(known.clone());
+        }
         let may_be_missing = settings.users_optional && settings.source == AuthSource::File;
         let text = match side_file::read_yaml(path) {
             Err(error) if may_be_missing && error.kind() == io::ErrorKind::NotFound => {
@@ -216,19 +239,50 @@ impl SourceFile {
             }
             read => read.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
         };
-        Self::parse(settings, conf_dir, text, &Entries::new())
+        if settings.source != AuthSource::File {
+            return Self::parse(settings, conf_dir, &text, inputs);
+        }
+        let text = Arc::new(text);
+        let error = match file::parse(path, text.clone(), known) {
+            Ok(document) => return of_document(document),
+            Err(error) => format!("{error:#}"),
+        };
+        // the file has errors, which this names all, or it names mosquitto's files
+        let file = Self::parse(settings, conf_dir, &text, inputs)?;
+        Some(file)
+            .filter(|file| !file.paths.is_empty())
+            .ok_or(error)
     }
 
-    /// `overrides` count instead of the entries of a users file.
-    pub(super) fn parse(
+    /// `overrides` count instead of the entries of the users file `document`.
+    pub(super) fn of_document(
         settings: &AuthSettings,
         conf_dir: Option<&Path>,
-        text: String,
+        document: Arc<Document>,
         overrides: &Entries,
+        earlier: &Records,
+    ) -> Result<Self, String> {
+        let inputs = UserInputs {
+            document: Some(&document),
+            overrides,
+            earlier,
+        };
+        let file = Self::parse(settings, conf_dir, &document.spaced_rest(), inputs)?;
+        Ok(Self {
+            document: Some(document),
+            ..file
+        })
+    }
+
+    fn parse(
+        settings: &AuthSettings,
+        conf_dir: Option<&Path>,
+        text: &str,
+        inputs: UserInputs<'_>,
     ) -> Result<Self, String> {
         let name = Self::path(settings).display().to_string();
-        let file = side_file::parse_with(conf_dir, &name, &text, |root| {
-            Self::build(root, settings, overrides)
+        let file = side_file::parse_with(conf_dir, &name, text, |root| {
+            Self::build(root, settings, inputs)
         });
         let file = file.map_err(|error| one_line(&error))?;
         let mut file = file.expect("a source that cannot be built records a problem");
@@ -241,7 +295,7 @@ impl SourceFile {
                 "users": users.digests.0,
                 "acl": users.digests.1,
             }),
-            None => side_file::tree(&text).unwrap_or_default(),
+            None => side_file::tree(text).unwrap_or_default(),
         };
         if file.source.files().is_some() && file.roles().next().is_some() {
             let roles = file.roles().map(|(name, Role { rules, options })| {
@@ -257,10 +311,6 @@ impl SourceFile {
         }
         if file.requires_tenant {
             file.compared["require-tenant"] = true.into();
-        }
-        // the only files that a users file names are mosquitto's
-        if settings.source == AuthSource::File && file.paths.is_empty() {
-            file.users_text = Some(text);
         }
         Ok(file)
     }
@@ -282,11 +332,15 @@ impl SourceFile {
         roles.into_iter().flat_map(Roles::iter)
     }
 
-    pub(super) const fn take_users_text(&mut self) -> Option<String> {
-        self.users_text.take()
+    pub(super) const fn take_document(&mut self) -> Option<Arc<Document>> {
+        self.document.take()
     }
 
-    fn build(root: &mut Block<'_>, settings: &AuthSettings, overrides: &Entries) -> Option<Self> {
+    fn build(
+        root: &mut Block<'_>,
+        settings: &AuthSettings,
+        inputs: UserInputs<'_>,
+    ) -> Option<Self> {
         let path = Self::path(settings);
         let kind = settings.source;
         let names_acl_mode = root.has("acl-mode");
@@ -325,7 +379,7 @@ impl SourceFile {
                 &mut warnings,
             )?),
             AuthSource::File => {
-                let users = source::Users::read(root, path, overrides, &mut warnings, &mut located);
+                let users = source::Users::read(root, path, inputs, &mut warnings, &mut located);
                 anonymous_rules.get_or_insert_with(|| users.anonymous.clone());
                 Box::new(users)
             }
@@ -381,7 +435,7 @@ impl SourceFile {
             warnings: warnings.into_iter().map(named).chain(located).collect(),
             paths: root.paths(),
             compared: Value::Null,
-            users_text: None,
+            document: None,
         })
     }
 }

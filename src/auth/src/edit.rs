@@ -86,7 +86,7 @@ impl Edit {
         }
     }
 
-    pub(crate) fn gives_roles(&self) -> bool {
+    pub fn gives_roles(&self) -> bool {
         self.new_roles().is_some_and(|roles| !roles.is_empty())
     }
 

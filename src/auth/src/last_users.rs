@@ -3,19 +3,17 @@
 //!
 //! A single broker needs it for its users. A cluster has records of those, and needs it for the keys beside `users`.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corqtt_settings::Settings;
-use corqtt_settings::side_file::read_text;
 
 use super::config::state_dir;
 use super::passwd::checksum::FIRST_USER;
 use super::passwd::document::Document;
 use super::passwd::edit::{self as file, Entries};
-use super::passwd::{is_read_only, replace};
+use super::passwd::{has_text, is_read_only, replace};
 
 const FILE_NAME: &str = "last-users.yml";
 
@@ -24,7 +22,7 @@ pub(super) struct LastUsers(PathBuf);
 /// If `document` is an old copy of `last`, the entries that it has missed.
 fn missed(document: &Document, last: Option<&Document>) -> Entries {
     let is_origin = |last: &&Document| {
-        let password = |parsed: &Document| parsed.user(FIRST_USER)?.password.clone();
+        let password = |parsed: &Document| parsed.user(FIRST_USER)?.password;
         last.former_checksum() == document.former_checksum()
             || password(last).is_some() && password(last) == password(document)
     };
@@ -40,15 +38,8 @@ impl LastUsers {
     }
 
     /// The copy, which usually has the text of `likely`.
-    fn read(&self, likely: &Arc<Document>) -> Option<Arc<Document>> {
-        file::parse(&self.0, read_text(&self.0).ok()?, Some(likely.clone())).ok()
-    }
-
-    /// The names of the users in the copy, if there is one. `present` is the users file.
-    pub(super) fn names(&self, present: &Arc<Document>) -> Option<BTreeSet<String>> {
-        let last = self.read(present)?;
-        let users = last.users().filter(|(_, user)| !user.is_empty());
-        Some(users.map(|(name, _)| name.to_owned()).collect())
+    pub(super) fn read(&self, likely: &Arc<Document>) -> Option<Arc<Document>> {
+        file::read(&self.0, Some(likely.clone())).ok()
     }
 
     /// For a single broker: whether `document`, the users file, is an old copy.
@@ -110,7 +101,7 @@ impl LastUsers {
 
     /// Returns whether the copy differed.
     fn write_if_changed(&self, text: &str) -> bool {
-        if read_text(&self.0).is_ok_and(|last| last == text) {
+        if has_text(&self.0, text) {
             return false;
         }
         let folder = self.0.parent().map_or(Ok(()), fs::create_dir_all);

@@ -76,7 +76,7 @@ pub use login_hook::{Authentication, Grant, Login, LoginHook};
 pub use metrics::{Metrics, StaleKeys};
 pub use password::NewPassword;
 pub use policy::{Explanation, ListedRole};
-pub use roles::RoleOptions;
+pub use roles::{NodeRoles, RoleOptions};
 pub use user_log::log_users;
 
 use list::List;

@@ -26,7 +26,8 @@ use super::passwd::replace;
 use super::service::Command;
 #[cfg(feature = "full")]
 use super::shared_users::{Merged, Outstanding, SharedUsers};
-use super::user_log::log_users;
+use super::source::Records;
+use super::user_log::{lacking, log_users};
 
 /// A users file that was found to be an old copy, and was ignored.
 #[derive(Clone, Debug)]
@@ -63,10 +64,10 @@ struct InForce {
     paths: Vec<PathBuf>,
     /// `Some` if it is the users file that the API changes.
     document: Option<Arc<Document>>,
-    /// The names of its users, if they are in files.
-    names: BTreeSet<String>,
+    /// Its users, if they are in files.
+    records: Arc<Records>,
     /// The file as the API has just written it, and the users that it has changed.
-    changed_by_api: Option<(Arc<Document>, Vec<String>)>,
+    changed_by_api: Option<(Arc<Document>, BTreeSet<String>)>,
     /// The disk has a version that was refused.
     is_refused: bool,
     /// The users for which another entry counts than the file's.
@@ -90,8 +91,8 @@ impl Loader {
     ) -> Self {
         let is_primary = index == settings.sources.primary;
         let is_clustered = settings.cluster.is_some() && is_primary;
-        let text = source.take_users_text().filter(|_| is_primary);
-        has_users.send_replace(text.is_none() || !is_clustered);
+        let document = source.take_document().filter(|_| is_primary);
+        has_users.send_replace(document.is_none() || !is_clustered);
         let loader = Self {
             has_users,
             index,
@@ -103,7 +104,7 @@ impl Loader {
             in_force: Mutex::new(InForce {
                 paths: source.paths.clone(),
                 document: None,
-                names: BTreeSet::new(),
+                records: records_of(source),
                 changed_by_api: None,
                 is_refused: false,
                 overrides: Entries::new(),
@@ -120,19 +121,22 @@ impl Loader {
             reloaded: Notify::new(),
         };
         // the file may have been edited or replaced while the broker was stopped; a cluster finds that in its first merge
-        let last_users = loader.last_users.as_ref();
-        let (mut in_force, mut before) = (loader.lock(), None);
-        let taken = loader.parse(text, None).and_then(|document| {
-            let both = last_users.zip(document.as_ref()).filter(|_| !is_clustered);
-            before = both.and_then(|(last, document)| last.names(document));
-            loader.take_document(&mut in_force, source, document)
-        });
-        if let Err(why) = taken {
+        let last_users = loader.last_users.as_ref().filter(|_| !is_clustered);
+        let before =
+            (last_users.zip(document.as_ref())).and_then(|(last, document)| last.read(document));
+        let mut in_force = loader.lock();
+        if let Err(why) = loader.take_document(&mut in_force, source, document) {
             log::warn!("{why}");
         }
         loader.put_in_force(&mut in_force, source);
-        if let Some(before) = before {
-            loader.log_changed_users(&before, &in_force.names);
+        let is_in_force = |before: &Arc<Document>| {
+            let document = in_force.document.as_ref();
+            document.is_some_and(|document| Arc::ptr_eq(document, before))
+        };
+        if let Some(before) = before.filter(|before| !is_in_force(before)) {
+            let users = before.users().filter(|(_, user)| !user.is_empty());
+            let names = Vec::from_iter(users.map(|(name, _)| name));
+            loader.log_changed_users(&names, &in_force.records, &BTreeSet::new());
         }
         drop(in_force);
         loader
@@ -155,7 +159,7 @@ impl Loader {
     #[cfg(feature = "full")]
     fn check_users_are_in_file(&self) -> Result<(), String> {
         let has_text = self.path().metadata().is_ok_and(|file| file.len() > 0);
-        if has_text || self.lock().names.is_empty() {
+        if has_text || self.lock().records.names().next().is_none() {
             return Ok(());
         }
         Err(format!(
@@ -192,10 +196,7 @@ impl Loader {
     #[cfg(feature = "full")]
     pub(super) fn entries(&self, key: &str) -> (Entry, Entry) {
         let in_force = self.lock();
-        let seen = in_force
-            .document
-            .as_ref()
-            .and_then(|file| file.user(key).cloned());
+        let seen = in_force.document.as_ref().and_then(|file| file.user(key));
         (
             seen.clone(),
             in_force.overrides.get(key).cloned().unwrap_or(seen),
@@ -277,7 +278,7 @@ impl Loader {
         let (mut merged, is_put_back) = self.merge_document(shared, document)?;
         let outstanding = shared.outstanding(&mut merged);
         if is_put_back || merged.overrides != in_force.overrides {
-            let source = self.parse_source(document, &merged.overrides)?;
+            let source = self.compile(document, &merged.overrides, &in_force.records)?;
             self.put_in_force(in_force, &source);
             self.send(Some(source), None);
             in_force.overrides.clone_from(&merged.overrides);
@@ -364,7 +365,14 @@ impl Loader {
         if self.path().metadata().is_ok_and(|file| file.len() == 0) {
             return Err(format!("{} is empty", self.path().display()));
         }
-        let source = SourceFile::read(&self.settings, self.conf_dir.as_deref())?;
+        let (written, changed_by_api) = in_force.changed_by_api.take().unzip();
+        let known = written.or_else(|| in_force.document.clone());
+        let source = SourceFile::read(
+            &self.settings,
+            self.conf_dir.as_deref(),
+            known,
+            &in_force.records,
+        )?;
         let mut source = self.usage.check(source, &self.settings)?;
         if self.checks_logins && !source.checks_logins() {
             return Err(
@@ -380,39 +388,32 @@ impl Loader {
         if in_force.requires_tenant && !source.requires_tenant && !source.names_require_tenant {
             return Err("require-tenant is gone, which admits logins outside all tenants; write require-tenant: false if you mean that".into());
         }
-        let text = source
-            .take_users_text()
-            .filter(|_| self.last_users.is_some());
-        let (written, changed_by_api) = in_force.changed_by_api.take().unzip();
-        let document = self.parse(text, written.or_else(|| in_force.document.clone()))?;
+        let document = source.take_document().filter(|_| self.last_users.is_some());
         self.take_document(in_force, &mut source, document)?;
         in_force.judges_rules = source.judges_rules();
         in_force.requires_tenant = source.requires_tenant;
         in_force.paths.clone_from(&source.paths);
-        let mut before = self.put_in_force(in_force, &source);
-        // the log does not blame the file for these
-        for user in changed_by_api.into_iter().flatten() {
-            before.remove(&user);
-            before.extend(in_force.names.get(&user).cloned());
-        }
+        let before = self.put_in_force(in_force, &source);
         if *self.has_users.borrow() {
-            self.log_changed_users(&before, &in_force.names);
+            let before = Vec::from_iter(before.names());
+            self.log_changed_users(
+                &before,
+                &in_force.records,
+                &changed_by_api.unwrap_or_default(),
+            );
         }
         Ok(source)
     }
 
-    fn log_changed_users(&self, before: &BTreeSet<String>, now: &BTreeSet<String>) {
-        log_users(self.path(), "adds", now.difference(before));
-        log_users(self.path(), "deletes", before.difference(now));
-    }
-
-    fn parse(
-        &self,
-        text: Option<String>,
-        known: Option<Arc<Document>>,
-    ) -> Result<Option<Arc<Document>>, String> {
-        let parsed = text.map(|text| file::parse(self.path(), text, known));
-        parsed.transpose().map_err(|error| format!("{error:#}"))
+    /// `before` is in order. The log does not blame the file for `changed_by_api`.
+    fn log_changed_users(&self, before: &[&str], now: &Records, changed_by_api: &BTreeSet<String>) {
+        for (change, mut names) in [
+            ("adds", lacking(now.names(), before.iter().copied())),
+            ("deletes", lacking(before.iter().copied(), now.names())),
+        ] {
+            names.retain(|name| !changed_by_api.contains(*name));
+            log_users(self.path(), change, &names);
+        }
     }
 
     /// Gives `source`, which has the users file `document`, the entries that count instead of the file's.
@@ -443,8 +444,8 @@ impl Loader {
             .as_ref()
             .filter(|_| is_put_back || !overrides.is_empty())
         {
-            *source = self.parse_source(document, &overrides)?;
-            source.take_users_text();
+            *source = self.compile(document, &overrides, &records_of(source))?;
+            source.take_document();
         }
         (in_force.document, in_force.overrides) = (document, overrides);
         Ok(())
@@ -462,8 +463,8 @@ impl Loader {
         true
     }
 
-    /// Notes that `source` comes into force. Returns the names of the users until now.
-    fn put_in_force(&self, in_force: &mut InForce, source: &SourceFile) -> BTreeSet<String> {
+    /// Notes that `source` comes into force. Returns the users until now.
+    fn put_in_force(&self, in_force: &mut InForce, source: &SourceFile) -> Arc<Records> {
         self.compared.send_replace(source.compared.clone());
         let files = source.source.files();
         let is_empty = files.is_some_and(|files| files.names().next().is_none());
@@ -472,8 +473,7 @@ impl Loader {
             && self.settings.blacklist_file.is_none()
             && self.settings.certificate_user == CertificateUser::Off;
         self.admits_nobody.store(is_empty && needs_account, Relaxed);
-        let names = files.into_iter().flat_map(|files| files.names());
-        std::mem::replace(&mut in_force.names, names.map(str::to_owned).collect())
+        std::mem::replace(&mut in_force.records, records_of(source))
     }
 
     /// Notes whether the file is an old copy now. `old` is then its text, which is kept, since it may be meant to undo a change.
@@ -495,7 +495,7 @@ impl Loader {
     }
 
     fn send(&self, mut source: Option<SourceFile>, list: Option<List>) {
-        source.as_mut().map(SourceFile::take_users_text);
+        source.as_mut().map(SourceFile::take_document);
         let (done, in_force) = mpsc::channel();
         let source = source.map(Box::new);
         self.commands.push(Command::Reload {
@@ -508,14 +508,14 @@ impl Loader {
         let _ = in_force.recv();
     }
 
-    fn parse_source(&self, document: &Document, overrides: &Entries) -> Result<SourceFile, String> {
-        let conf_dir = self.conf_dir.as_deref();
-        SourceFile::parse(
-            &self.settings,
-            conf_dir,
-            document.text().to_owned(),
-            overrides,
-        )
+    fn compile(
+        &self,
+        document: &Arc<Document>,
+        overrides: &Entries,
+        earlier: &Records,
+    ) -> Result<SourceFile, String> {
+        let (conf_dir, document) = (self.conf_dir.as_deref(), document.clone());
+        SourceFile::of_document(&self.settings, conf_dir, document, overrides, earlier)
     }
 
     fn path(&self) -> &Path {
@@ -525,6 +525,11 @@ impl Loader {
     fn lock(&self) -> MutexGuard<'_, InForce> {
         lock(&self.in_force)
     }
+}
+
+fn records_of(source: &SourceFile) -> Arc<Records> {
+    let files = source.source.files();
+    files.map_or_default(|files| files.records.clone())
 }
 
 impl std::fmt::Debug for Loader {

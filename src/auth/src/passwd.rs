@@ -5,6 +5,7 @@ pub(super) mod checksum;
 pub(super) mod document;
 pub(super) mod edit;
 mod ownership;
+mod plain;
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -16,7 +17,6 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, ensure};
 use argh::FromArgs;
 use corqtt_port::atomic_file::{self, Durability, Ownership};
-use corqtt_settings::side_file;
 use corqtt_settings::subcommand;
 use corqtt_settings::text::Text;
 use corqtt_topics::acl::Permission;
@@ -168,7 +168,7 @@ impl Command {
         let (file, old) = (self.file.display(), document.user(name));
         ensure!(old.is_some() || !self.delete, "{file} has no user {name:?}");
         let user = (!self.delete).then(|| {
-            let mut user = old.cloned().unwrap_or_default();
+            let mut user = old.clone().unwrap_or_default();
             user.password = stored.or(user.password);
             if let Some(tenant) = &self.tenant {
                 user.tenant = Some(tenant.clone()).filter(|name| !name.is_empty());
@@ -200,11 +200,10 @@ impl Command {
     }
 
     fn read(&self, known: Option<Arc<Document>>) -> anyhow::Result<Arc<Document>> {
-        let text = match side_file::read_yaml(&self.file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => read.with_context(|| format!("cannot read {}", self.file.display()))?,
-        };
-        edit::parse(&self.file, text, known)
+        match self.file.try_exists() {
+            Ok(false) => edit::parse(&self.file, String::new(), known),
+            _ => edit::read(&self.file, known),
+        }
     }
 
     /// The value to store; `None` if the password stays.
@@ -301,6 +300,20 @@ pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
         Ownership::Inherited,
         Durability::Synced,
     )
+}
+
+/// Whether a regular file holds exactly `text`. No copy of a large file is made.
+pub(super) fn has_text(path: &Path, text: &str) -> bool {
+    const CHUNK_BYTES: usize = 64 << 10;
+    let has_size = |file: fs::Metadata| file.is_file() && file.len() == text.len() as u64;
+    let compare = |mut file: File| {
+        let mut buffer = vec![0; CHUNK_BYTES];
+        text.as_bytes().chunks(CHUNK_BYTES).all(|chunk| {
+            let found = &mut buffer[..chunk.len()];
+            file.read_exact(found).is_ok() && found == chunk
+        }) && file.read(&mut buffer).is_ok_and(|more| more == 0)
+    };
+    path.metadata().is_ok_and(has_size) && File::open(path).is_ok_and(compare)
 }
 
 fn behind_links(path: &Path) -> PathBuf {

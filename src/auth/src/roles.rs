@@ -93,6 +93,36 @@ impl Roles {
     }
 }
 
+/// The names of a cluster's nodes, each with the roles that its users file defines.
+#[derive(Debug, Default)]
+pub struct NodeRoles(Vec<(String, Vec<String>)>);
+
+impl NodeRoles {
+    #[must_use]
+    pub fn new(mut nodes: Vec<(String, Vec<String>)>) -> Self {
+        nodes
+            .iter_mut()
+            .for_each(|(_, roles)| roles.sort_unstable());
+        Self(nodes)
+    }
+
+    /// Fails for a role that only some nodes have, since the others would refuse its users.
+    pub(crate) fn check(&self, roles: &[String]) -> Result<(), String> {
+        for role in roles {
+            let nodes = self.0.iter();
+            let lacking = nodes.filter(|(_, known)| known.binary_search(role).is_err());
+            let lacking = Vec::from_iter(lacking.map(|(node, _)| node.as_str()));
+            if (1..self.0.len()).contains(&lacking.len()) {
+                return Err(format!(
+                    "there is no role {role:?} on {}; define it under roles in the users file of every node, and run corqtt ctl reload",
+                    lacking.join(", ")
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// The block of a role's rules, and its options.
 fn split(role: Field<'_>) -> (Field<'_>, RoleOptions) {
     // `acl: 3` is a rule for the topic `acl`

@@ -9,6 +9,7 @@
 
 mod baseline;
 pub(super) mod imports;
+mod latest;
 mod merge;
 mod records;
 
@@ -22,6 +23,7 @@ use super::passwd::edit::{Entries, Entry};
 use super::passwd::is_read_only;
 
 use baseline::{Baseline, Seen};
+use latest::Latest;
 use merge::{Ignored, Sides};
 use records::{PasswordDigest, Recorded, Retired};
 
@@ -36,6 +38,9 @@ pub(super) struct SharedUsers {
     baseline_path: PathBuf,
     /// `None` until the first merge of a node that has stored none.
     baseline: Option<Baseline>,
+    latest: Latest,
+    /// `None`: the next merge looks at every user.
+    settled: Option<Settled>,
     /// The highest version that this node had put in force before this start.
     progress: u64,
     /// Each user's edits since the baseline, the latest last: the file's entry, and the entry to record. A record that equals one
@@ -44,6 +49,13 @@ pub(super) struct SharedUsers {
     /// Passwords that the cluster has yet to retire.
     retiring: BTreeMap<String, BTreeSet<PasswordDigest>>,
     has_warned_of_file: bool,
+}
+
+/// The file that last became the baseline. A merge need not look at a user in whom it, the present file and the cluster agree.
+struct Settled {
+    file: Document,
+    /// The users in whom they have differed since.
+    unsettled: BTreeSet<String>,
 }
 
 /// The outcome of comparing the file with the baseline and the records.
@@ -58,7 +70,6 @@ pub(super) struct Merged {
     pub(super) deleted: Vec<String>,
     outstanding: Outstanding,
     ignored: Vec<(String, Ignored)>,
-    recorded: BTreeMap<String, Recorded>,
 }
 
 /// Records that are to be set.
@@ -77,6 +88,8 @@ impl SharedUsers {
         Ok(Self {
             baseline: Baseline::read(&baseline_path)?,
             baseline_path,
+            latest: Latest::default(),
+            settled: None,
             cluster,
             progress,
             edits: BTreeMap::new(),
@@ -87,21 +100,34 @@ impl SharedUsers {
 
     /// Compares `file`, the users file at `path`, with the baseline and the records.
     pub(super) fn merge(&mut self, path: &Path, file: &Document) -> Result<Merged, String> {
-        let recorded = imports::users(&self.cluster)?;
+        let news = self.latest.update(&self.cluster)?;
+        self.settled
+            .take_if(|_| news.is_none() || file.text().is_empty());
+        let recorded = self.latest.users();
         let is_read_only = is_read_only(path);
         let written_up_to = if is_read_only { 0 } else { self.progress };
         let baseline = self
             .baseline
-            .get_or_insert_with(|| Baseline::first(file, &recorded, written_up_to));
-        let names = file.users().map(|(name, _)| name);
-        let names = names.chain(recorded.keys().map(String::as_str));
-        let names: BTreeSet<String> = names.chain(baseline.names()).map(Into::into).collect();
+            .get_or_insert_with(|| Baseline::first(file, recorded, written_up_to));
+        let names: BTreeSet<String> = match &mut self.settled {
+            Some(settled) => {
+                let edited = settled.file.changes_to(file).into_keys();
+                settled
+                    .unsettled
+                    .extend(news.into_iter().flatten().chain(edited));
+                settled.unsettled.clone()
+            }
+            None => {
+                let names = file.names().chain(recorded.keys().map(String::as_str));
+                names.chain(baseline.names()).map(Into::into).collect()
+            }
+        };
         let mut merged = Merged {
-            is_old: !is_read_only && is_old_copy(file, baseline, &recorded, &self.cluster),
+            is_old: !is_read_only && is_old_copy(file, &names, baseline, recorded, &self.cluster),
             ..Merged::default()
         };
         for name in names {
-            let (written, record) = (file.user(&name).cloned(), recorded.get(&name));
+            let (written, record) = (file.user(&name), recorded.get(&name));
             let (seen, version) = (baseline.seen(&name), record.map_or(0, |it| it.version));
             if let Some(record) = record.filter(|_| version != seen.version)
                 && let Some(edits) = self.edits.get(&name)
@@ -172,7 +198,7 @@ impl SharedUsers {
                 edits.push_back(edit);
             }
         }
-        Ok(Merged { recorded, ..merged })
+        Ok(merged)
     }
 
     /// The records that `merged` calls for.
@@ -205,8 +231,26 @@ impl SharedUsers {
         {
             return baseline.write(&self.baseline_path);
         }
-        let baseline = Baseline::of(file, &merged.recorded);
-        self.baseline.insert(baseline).write(&self.baseline_path)
+        let recorded = self.latest.users();
+        match (self.settled.take(), &mut self.baseline) {
+            (Some(settled), _) if settled.unsettled.is_empty() => {}
+            (Some(settled), Some(baseline)) => {
+                for name in &settled.unsettled {
+                    baseline.update(name, file.user(name), recorded.get(name));
+                }
+                baseline.write(&self.baseline_path)?;
+            }
+            (_, baseline) => {
+                let baseline = baseline.insert(Baseline::of(file, recorded));
+                baseline.write(&self.baseline_path)?;
+            }
+        }
+        let overridden = merged.overrides.keys().filter(|_| !is_up_to_date);
+        self.settled = Some(Settled {
+            file: file.clone(),
+            unsettled: overridden.cloned().collect(),
+        });
+        Ok(())
     }
 
     pub(super) fn warn_of_outdated_file(&mut self, overrides: &Entries, error: &anyhow::Error) {
@@ -235,28 +279,28 @@ pub(super) fn deleted(cluster: &Proposer) -> Result<Vec<String>, String> {
     Ok(users.into_keys().collect())
 }
 
-/// Whether `file` differs from the baseline although nobody has edited it. A file of another cluster, none of whose passwords is
-/// known here, is no copy.
+/// Whether `file` differs from the baseline in one of `names`, although nobody has edited it. A file of another cluster, none of
+/// whose passwords is known here, is no copy.
 fn is_old_copy(
     file: &Document,
+    names: &BTreeSet<String>,
     baseline: &Baseline,
     recorded: &BTreeMap<String, Recorded>,
     cluster: &Proposer,
 ) -> bool {
-    let differs = |name: &str| !merge::is_same(&file.user(name).cloned(), baseline.entry(name));
-    let mut names = file.users().map(|(name, _)| name).chain(baseline.names());
+    let differs = |name: &String| !merge::is_same(&file.user(name), baseline.entry(name));
     let mut passwords = file
         .users()
-        .filter_map(|(name, user)| Some((name, user.password.as_deref()?)))
+        .filter_map(|(name, user)| Some((name, user.password?)))
         .peekable();
-    let is_known = |(name, stored): (&str, &str)| {
+    let is_known = |(name, stored): (&str, String)| {
         let current = recorded.get(name).map_or(&None, |record| &record.entry);
         [current, baseline.entry(name)]
             .map(merge::password)
-            .contains(&Some(stored))
-            || Retired::of(cluster, name).has(stored)
+            .contains(&Some(stored.as_str()))
+            || Retired::of(cluster, name).has(&stored)
     };
-    names.any(differs)
+    names.iter().any(differs)
         && file.is_unedited()
         && (passwords.peek().is_none() || passwords.any(is_known))
 }

@@ -17,6 +17,7 @@ mod redis;
 #[cfg(feature = "full")]
 mod sql;
 mod stored_rules;
+mod user_records;
 mod users;
 
 use std::error::Error;
@@ -48,6 +49,7 @@ pub(super) use jwt::{Jwt, KeyRing};
 pub(super) use mysql::read as mysql;
 #[cfg(feature = "full")]
 pub(super) use postgres::read as postgres;
+pub(super) use user_records::{Records, UserInputs};
 pub(super) use users::Users;
 
 /// A request to a source. The caller drops it at its timeout.

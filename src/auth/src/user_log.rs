@@ -8,6 +8,19 @@ use log::Level;
 /// The log cuts a longer value, and would drop lines if each of many users had its own.
 const LINE_BYTES: usize = 1500;
 
+/// The names of `these` that `those` lack. Both are in order.
+pub(crate) fn lacking<'a, 'b>(
+    these: impl Iterator<Item = &'a str>,
+    those: impl Iterator<Item = &'b str>,
+) -> Vec<&'a str> {
+    let mut those = those.peekable();
+    let is_lacking = |name: &&str| {
+        while those.next_if(|other| *other < *name).is_some() {}
+        those.next_if(|other| *other == *name).is_none()
+    };
+    these.filter(is_lacking).collect()
+}
+
 /// `change` is "adds" or "deletes".
 pub fn log_users<'a, S: AsRef<str> + 'a>(
     file: &Path,

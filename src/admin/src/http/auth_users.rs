@@ -12,7 +12,7 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use corqtt_auth::{Admin, Edit, EditError, Explanation, NewPassword};
+use corqtt_auth::{Admin, Edit, EditError, Explanation, NewPassword, NodeRoles};
 use corqtt_codec::TopicFilter;
 use corqtt_shards::Probe;
 use corqtt_shards::tenants::TenantState;
@@ -22,6 +22,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::api::roles::of_nodes;
 use super::error::{Answer, Failure};
 use super::extract::{JsonBody, Params, PathParts};
 use super::precondition::{Precondition, exists, is_gone};
@@ -69,6 +70,8 @@ struct Breadth {
     /// Also list the users of the sources that the API does not change. The header `X-Unlisted-Sources` names those without a list.
     #[serde(default)]
     all_sources: bool,
+    /// List only the users of this name.
+    username: Option<String>,
 }
 
 #[derive(Default, Deserialize, ToSchema)]
@@ -187,7 +190,7 @@ fn check_text(field: &str, text: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn edit(sources: &Sources, key: &str, edit: Edit) -> Result<(), Failure> {
+async fn edit(sources: &Arc<Sources>, key: &str, edit: Edit) -> Result<(), Failure> {
     check_text("username", key)?;
     if let Edit::PutUser {
         tenant: Some(name), ..
@@ -200,7 +203,11 @@ async fn edit(sources: &Sources, key: &str, edit: Edit) -> Result<(), Failure> {
         check_name(name)?;
     }
     let (admin, cluster) = (admin(sources)?.clone(), sources.cluster.clone());
-    let edited = admin.edit(key.to_owned(), edit, tenant(sources), cluster);
+    let node_roles = match edit.gives_roles() {
+        true => of_nodes(sources).await,
+        false => NodeRoles::default(),
+    };
+    let edited = admin.edit(key.to_owned(), edit, tenant(sources), cluster, node_roles);
     Ok(edited.await?)
 }
 
@@ -264,10 +271,14 @@ async fn source(State(sources): Shared) -> Json<AuthSourceInfo> {
 #[utoipa::path(get, path = "/api/v1/auth/users", tag = "auth", params(Scoped, Breadth), responses((status = OK, body = Vec<MqttUser>)))]
 async fn users(
     Scoped(sources): Scoped,
-    Params(Breadth { all_sources }): Params<Breadth>,
+    Params(Breadth {
+        all_sources,
+        username,
+    }): Params<Breadth>,
 ) -> Result<Response, Failure> {
     let admin = admin(&sources)?;
-    let (users, mut members) = (admin.users().await?.into_iter(), admin.members(None).await?);
+    let users = admin.users(username.as_deref()).await?.into_iter();
+    let mut members = admin.members(username.clone()).await?;
     let users = users.map(|user| {
         let roles = members.remove(&user.0).unwrap_or_default();
         (user, None, roles)
@@ -283,7 +294,9 @@ async fn users(
         let names = Vec::from_iter(others.unlisted.into_iter().map(|(name, _)| name));
         unlisted = Some([("x-unlisted-sources", names.join(","))]);
     }
-    users.retain(|((.., tenant), ..)| sources.scope.covers(tenant.as_deref()));
+    users.retain(|((name, _, tenant), ..)| {
+        sources.scope.covers(tenant.as_deref()) && username.as_ref().is_none_or(|only| only == name)
+    });
     users.sort_unstable();
     let users = users
         .into_iter()
@@ -344,7 +357,10 @@ async fn put_user(
 #[utoipa::path(post, path = "/api/v1/auth/import", tag = "auth", params(Scoped), request_body(content = String, content_type = "text/csv"), responses((status = OK, body = ImportedMqttUsers)))]
 async fn import(Scoped(sources): Scoped, table: Bytes) -> Answer<ImportedMqttUsers> {
     let (admin, cluster) = (admin(&sources)?.clone(), sources.cluster.clone());
-    let added = admin.import(table, tenant(&sources), cluster).await?;
+    let node_roles = of_nodes(&sources).await;
+    let added = admin
+        .import(table, tenant(&sources), cluster, node_roles)
+        .await?;
     log::info!(users = added; "MQTT users imported");
     Ok(Json(ImportedMqttUsers { added }))
 }

@@ -14,6 +14,7 @@ use crate::loader::Loader;
 use crate::passwd::document::{Document, User};
 use crate::passwd::edit::{self as file, Entries};
 use crate::password::{NewPassword, Scheme};
+use crate::roles::NodeRoles;
 use crate::user_table::{self, Password, Problems, Row};
 
 /// Each takes tens of milliseconds, and no other change of users is made meanwhile.
@@ -28,6 +29,7 @@ struct Import {
     others: HashMap<String, String>,
     /// A user without a password can log in with a certificate.
     has_certificates: bool,
+    node_roles: NodeRoles,
 }
 
 impl Admin {
@@ -37,6 +39,7 @@ impl Admin {
         table: bytes::Bytes,
         tenant: Option<String>,
         cluster: Option<Proposer>,
+        node_roles: NodeRoles,
     ) -> Result<usize, EditError> {
         let why = "an import needs a users file; add the users of Redis or SQL with the tools of that server";
         let path = self
@@ -56,6 +59,7 @@ impl Admin {
                 has_certificates: loader.settings().certificate_user != CertificateUser::Off,
                 rows,
                 tenant,
+                node_roles,
             };
             let Some(cluster) = cluster else {
                 blocking(move || import.add_to_file(&loader)).await?;
@@ -155,7 +159,7 @@ impl Import {
 
     fn check_row(&self, document: &Document, row: &Row) -> Result<(), String> {
         let name = &row.name;
-        if document.user(name).is_some_and(User::is_account) {
+        if document.user(name).is_some_and(|user| user.is_account()) {
             return Err(format!("the user {name:?} exists"));
         } else if let Some(source) = self.others.get(name) {
             return Err(format!("the user {name:?} is in the source {source}"));
@@ -168,7 +172,9 @@ impl Import {
             Some((own, asked)) if own != asked => Err(format!(
                 "its tenant is {own}, and the import is for {asked}"
             )),
-            _ => document.check_roles(&row.roles),
+            _ => {
+                (document.check_roles(&row.roles)).and_then(|()| self.node_roles.check(&row.roles))
+            }
         }
     }
 }

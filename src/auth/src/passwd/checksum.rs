@@ -42,7 +42,7 @@ impl Document {
 
     /// Whether the users are as `init` or the broker has written them, and the operator has not asked to restore them.
     pub(crate) fn is_unedited(&self) -> bool {
-        let is_of_init = |user: &User| {
+        let is_of_init = |user: User| {
             let text = init_text(user.password.as_deref().unwrap_or_default());
             text.lines().eq(self.text().lines())
         };
@@ -61,14 +61,13 @@ impl Document {
 
     pub(crate) fn with_checksum(self) -> Self {
         let (of_keys, of_users) = (self.keys_checksum(), self.checksum());
-        self.with_comment(KEYS_PREFIX, of_keys.as_deref())
-            .with_comment(PREFIX, Some(&of_users))
+        self.with_comments(&[(PREFIX, Some(&of_users)), (KEYS_PREFIX, of_keys.as_deref())])
     }
 
     /// Of the keys beside `users`, such as the top-level `acl`. `None`: there are none.
     pub(crate) fn keys_checksum(&self) -> Option<String> {
-        let tree = side_file::tree(&side_file::without_users(self.text()));
-        let mut tree = tree.or_else(|| side_file::tree(self.text()))?;
+        let tree = side_file::tree(&side_file::without_users(self.rest()));
+        let mut tree = tree.or_else(|| side_file::tree(self.rest()))?;
         let keys = tree.as_object_mut()?;
         keys.remove("users");
         (!keys.is_empty()).then(|| checksum_of(tree.to_string().as_bytes()))
@@ -82,7 +81,7 @@ impl Document {
     /// `edit`, which is an edit of this file, in a form that never passes for unedited.
     pub(crate) fn marked_as_edited(&self, edit: Self) -> Self {
         match self.is_tracked() {
-            true => edit.with_comment(PREFIX, Some(&(self.former_checksum() + EDITED))),
+            true => edit.with_comments(&[(PREFIX, Some(&(self.former_checksum() + EDITED)))]),
             false => edit,
         }
     }
@@ -94,8 +93,11 @@ impl Document {
     }
 
     fn checksum(&self) -> String {
-        let users = Vec::from_iter(self.users().filter(|(_, user)| !user.is_empty()));
-        checksum_of(&serde_json::to_vec(&users).expect("it has no map"))
+        let compute = || {
+            let users = Vec::from_iter(self.users().filter(|(_, user)| !user.is_empty()));
+            checksum_of(&serde_json::to_vec(&users).expect("it has no map"))
+        };
+        self.checksum.get_or_init(compute).clone()
     }
 
     fn comment(&self) -> Option<&str> {
@@ -103,7 +105,7 @@ impl Document {
     }
 
     fn line(&self, prefix: &str) -> Option<&str> {
-        let mut lines = self.text().lines();
+        let mut lines = self.rest().lines();
         lines.find_map(|line| Some(line.strip_prefix(prefix)?.trim_end()))
     }
 }

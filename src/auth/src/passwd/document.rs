@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Edits the text of a users file. Only the lines of one user change, so comments and layout stay.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, ensure};
 use corqtt_settings::AuthWay;
@@ -11,6 +13,7 @@ use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::plain::{self, Place, Rest};
 use crate::file_rules::{ACCESS, read_access};
 use crate::password::Scheme;
 
@@ -95,19 +98,71 @@ pub(crate) fn read_tenant(user: &mut Block<'_>) -> Option<String> {
         .or_else(|| is_written.then(String::new))
 }
 
-/// A users file, parsed. A large one takes a second to parse, so each version is parsed once and passed on.
+/// A users file, checked and indexed. Each version is read once and passed on.
 #[derive(Clone)]
 pub(crate) struct Document {
     name: String,
-    text: String,
-    contents: Contents,
+    text: Arc<String>,
+    rest: Arc<Rest>,
+    contents: Arc<Contents>,
+    /// The checksum of the users, once it was needed.
+    pub(super) checksum: OnceLock<String>,
 }
 
-#[derive(Clone)]
+/// An entry that the YAML parser has not seen.
+pub(crate) struct PlainEntry<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) text: &'a str,
+    /// The number of its first line.
+    pub(crate) line: usize,
+}
+
+impl PlainEntry<'_> {
+    pub(crate) fn user(&self) -> User {
+        plain::user(self.text)
+    }
+}
+
+enum Slot {
+    /// It is read when it is needed.
+    Plain(Place),
+    /// With the index of its first line.
+    Parsed(Box<(String, User)>, usize),
+}
+
+impl Slot {
+    fn name<'a>(&'a self, text: &'a str) -> &'a str {
+        match self {
+            Self::Plain(place) => &text[place.name.clone()],
+            Self::Parsed(entry, _) => &entry.0,
+        }
+    }
+
+    fn user(&self, text: &str) -> User {
+        match self {
+            Self::Plain(place) => plain::user(&text[place.bytes.clone()]),
+            Self::Parsed(entry, _) => entry.1.clone(),
+        }
+    }
+
+    fn plain_text<'a>(&self, text: &'a str) -> Option<&'a str> {
+        match self {
+            Self::Plain(place) => Some(&text[place.bytes.clone()]),
+            Self::Parsed(..) => None,
+        }
+    }
+
+    const fn line(&self) -> usize {
+        match self {
+            Self::Plain(Place { line, .. }) | Self::Parsed(_, line) => *line,
+        }
+    }
+}
+
 struct Contents {
     scheme: Scheme,
-    /// Each with the index of its first line.
-    users: BTreeMap<String, (User, usize)>,
+    /// In the order of their names.
+    users: Vec<Slot>,
     /// The names under `roles`.
     roles: BTreeSet<String>,
     /// Whether a user needs rules of its own to use a topic.
@@ -116,7 +171,19 @@ struct Contents {
 }
 
 impl Contents {
-    fn read(root: &mut Block<'_>) -> Self {
+    /// `None` unless the parser confirms that `plain` are further users of `text`.
+    fn of_parts(name: &str, text: &str, plain: Vec<Place>, rest: &Rest) -> Option<Self> {
+        let mut contents =
+            side_file::parse(name, rest.text(), |root| Self::read(root, rest)).ok()?;
+        let users = &mut contents.users;
+        let lines = BTreeSet::from_iter(users.iter().map(Slot::line));
+        users.extend(plain.into_iter().map(Slot::Plain));
+        users.sort_by(|one, other| one.name(text).cmp(other.name(text)));
+        let is_unique = users.is_sorted_by(|one, next| one.name(text) < next.name(text));
+        (is_unique && rest.runs.iter().all(|line| lines.contains(line))).then_some(contents)
+    }
+
+    fn read(root: &mut Block<'_>, rest: &Rest) -> Self {
         for key in ["mosquitto-passwords", "mosquitto-acl"] {
             let field = root.take(key);
             if field.is_present() {
@@ -128,12 +195,15 @@ impl Contents {
         let checks_rules =
             AuthWay::of_key(root, "acl-mode").is_none_or(|mode| mode == AuthWay::Username);
         let user = |(name, entry): (String, Field<'_>)| {
-            let index = entry.line() - 1;
-            (name, (User::read(entry), index))
+            let index = rest.line_in_file(entry.line() - 1);
+            Slot::Parsed(Box::new((name, User::read(entry))), index)
         };
+        let scheme = Scheme::read(root, Scheme::Auto);
+        let mut users = root.take("users").entries();
+        users.sort_by(|(one, _), (other, _)| one.cmp(other));
         let contents = Self {
-            scheme: Scheme::read(root, Scheme::Auto),
-            users: root.take("users").entries().into_iter().map(user).collect(),
+            scheme,
+            users: users.into_iter().map(user).collect(),
             roles: root
                 .take("roles")
                 .entries()
@@ -160,53 +230,114 @@ impl Contents {
 }
 
 impl Document {
-    pub(crate) fn parse(name: &str, text: String) -> anyhow::Result<Self> {
-        Ok(Self {
-            contents: side_file::parse(name, &text, Contents::read)?,
+    pub(crate) fn parse(name: &str, text: impl Into<Arc<String>>) -> anyhow::Result<Self> {
+        let text: Arc<String> = text.into();
+        let (plain, rest) = plain::split(&text);
+        let parts = (!rest.is_whole()).then(|| Contents::of_parts(name, &text, plain, &rest));
+        match parts.flatten() {
+            Some(contents) => Ok(Self::new(name, text, rest, contents)),
+            None => Self::parse_whole(name, text),
+        }
+    }
+
+    fn parse_whole(name: &str, text: Arc<String>) -> anyhow::Result<Self> {
+        let rest = Rest::whole(&text);
+        let contents = side_file::parse(name, &text, |root| Contents::read(root, &rest))?;
+        Ok(Self::new(name, text, rest, contents))
+    }
+
+    fn new(name: &str, text: Arc<String>, rest: Rest, contents: Contents) -> Self {
+        Self {
             name: name.to_owned(),
             text,
-        })
+            rest: Arc::new(rest),
+            contents: Arc::new(contents),
+            checksum: OnceLock::new(),
+        }
     }
 
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
+    /// The text without the [`Self::plain_entries`]. It has all comments that fill a line.
+    pub(super) fn rest(&self) -> &str {
+        self.rest.text()
+    }
+
+    /// The text with empty lines in place of the [`Self::plain_entries`].
+    pub(crate) fn spaced_rest(&self) -> String {
+        self.rest.spaced()
+    }
+
+    /// In the order of their names.
+    pub(crate) fn plain_entries(&self) -> impl Iterator<Item = PlainEntry<'_>> {
+        self.contents.users.iter().filter_map(|slot| {
+            Some(PlainEntry {
+                text: slot.plain_text(&self.text)?,
+                name: slot.name(&self.text),
+                line: slot.line() + 1,
+            })
+        })
+    }
+
     pub(crate) fn entries(&self) -> impl Iterator<Item = (String, Option<User>)> {
         self.users()
-            .map(|(name, user)| (name.to_owned(), Some(user.clone())))
+            .map(|(name, user)| (name.to_owned(), Some(user)))
     }
 
     /// The entries that give this file the users of `other`.
     pub(crate) fn changes_to(&self, other: &Self) -> BTreeMap<String, Option<User>> {
-        let names = self.users().chain(other.users()).map(|(name, _)| name);
-        let names = names.filter(|name| self.user(name) != other.user(name));
-        names
-            .map(|name| (name.to_owned(), other.user(name).cloned()))
-            .collect()
+        let (own, its) = (self.text(), other.text());
+        let (mut changes, mut slots) = (Vec::new(), self.contents.users.iter().peekable());
+        let removal = |slot: &Slot| (slot.name(own).to_owned(), None);
+        for wanted in &other.contents.users {
+            let (name, written) = (wanted.name(its), wanted.plain_text(its));
+            while let Some(slot) = slots.next_if(|slot| slot.name(own) < name) {
+                changes.push(removal(slot));
+            }
+            let is_same = |slot: &Slot| {
+                written.is_some() && slot.plain_text(own) == written
+                    || slot.user(own) == wanted.user(its)
+            };
+            if !(slots.next_if(|slot| slot.name(own) == name)).is_some_and(is_same) {
+                changes.push((name.to_owned(), Some(wanted.user(its))));
+            }
+        }
+        changes.into_iter().chain(slots.map(removal)).collect()
     }
 
-    pub(crate) const fn scheme(&self) -> &Scheme {
+    pub(crate) fn scheme(&self) -> &Scheme {
         &self.contents.scheme
     }
 
-    pub(crate) fn users(&self) -> impl Iterator<Item = (&str, &User)> {
-        self.contents
-            .users
-            .iter()
-            .map(|(name, (user, _))| (name.as_str(), user))
+    /// In order.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.contents.users.iter().map(|slot| slot.name(&self.text))
     }
 
-    pub(crate) fn user(&self, name: &str) -> Option<&User> {
-        self.contents.users.get(name).map(|(user, _)| user)
+    /// In the order of their names.
+    pub(crate) fn users(&self) -> impl Iterator<Item = (&str, User)> {
+        let slots = self.contents.users.iter();
+        slots.map(|slot| (slot.name(&self.text), slot.user(&self.text)))
+    }
+
+    pub(crate) fn user(&self, name: &str) -> Option<User> {
+        self.slot(name).map(|slot| slot.user(&self.text))
+    }
+
+    fn slot(&self, name: &str) -> Option<&Slot> {
+        let slots = &self.contents.users;
+        let found = slots.binary_search_by(|slot| slot.name(&self.text).cmp(name));
+        found.ok().map(|at| &slots[at])
     }
 
     /// Whether a cluster takes retired passwords from this file.
-    pub(crate) const fn restores_users(&self) -> bool {
+    pub(crate) fn restores_users(&self) -> bool {
         self.contents.restores_users
     }
 
-    pub(super) const fn denies_everything_to(&self, user: &User) -> bool {
+    pub(super) fn denies_everything_to(&self, user: &User) -> bool {
         self.contents.needs_own_rules && user.acl.is_empty() && user.roles.is_empty()
     }
 
@@ -223,26 +354,35 @@ impl Document {
         })
     }
 
-    /// The file with one comment that begins with `prefix`, in its first line, or with none.
-    pub(super) fn with_comment(mut self, prefix: &str, value: Option<&str>) -> Self {
+    /// The file with these comments in its first lines, and with no others that have their prefixes. `None` only removes.
+    pub(super) fn with_comments(self, comments: &[(&str, Option<&str>)]) -> Self {
         let line_end = self.line_end();
-        let mut text = value.map_or_else(String::new, |value| format!("{prefix}{value}{line_end}"));
-        let mut removed = Vec::new();
-        for (index, line) in self.text.split_inclusive('\n').enumerate() {
-            match line.starts_with(prefix) {
-                true => removed.push(index),
-                false => text.push_str(line),
-            }
+        let line =
+            |&(prefix, value): &(&str, Option<&str>)| Some([prefix, value?, line_end].concat());
+        let mut text = String::from_iter(comments.iter().filter_map(line));
+        let is_old = |line: &&str| comments.iter().any(|(prefix, _)| line.starts_with(prefix));
+        let has_others = |below: &str| below.lines().any(|line| is_old(&line));
+        if self
+            .rest()
+            .strip_prefix(&text)
+            .is_some_and(|below| !has_others(below))
+        {
+            return self;
         }
-        for (_, index) in self.contents.users.values_mut() {
-            *index =
-                *index + usize::from(value.is_some()) - removed.partition_point(|at| *at < *index);
+        text.reserve(self.text.len());
+        text.extend(self.text.split_inclusive('\n').filter(|line| !is_old(line)));
+        match Self::parse(&self.name, text) {
+            Ok(new) => Self {
+                checksum: self.checksum,
+                ..new
+            },
+            // such a line was part of a value
+            Err(_) => self,
         }
-        Self { text, ..self }
     }
 
     fn line_end(&self) -> &'static str {
-        if self.text.contains("\r\n") {
+        if self.rest().contains("\r\n") {
             "\r\n"
         } else {
             "\n"
@@ -265,27 +405,15 @@ impl Document {
         &self,
         entries: &BTreeMap<String, Option<User>>,
     ) -> anyhow::Result<Self> {
-        let (text, lines) = (self.edit(entries)?, self.text.lines().collect::<Vec<_>>());
-        // an entry at the margin shares its line with `users:` or with other keys
-        let is_indented = |(_, index): &(User, usize)| {
-            lines.get(*index).is_some_and(|line| line.starts_with(' '))
-        };
+        let (text, has_lines) = self.edit(entries)?;
         let is_as_intended = |edited: &Self| {
-            let names = self
-                .contents
-                .users
-                .keys()
-                .chain(edited.contents.users.keys());
-            let intended = |name: &String| {
-                entries
-                    .get(name)
-                    .map_or_else(|| self.user(name), Option::as_ref)
+            let changes = self.changes_to(edited);
+            let is_met = |(name, wanted): (&String, &Option<User>)| match changes.get(name) {
+                Some(entry) => entry == wanted,
+                None => self.user(name) == *wanted,
             };
-            names
-                .chain(entries.keys())
-                .all(|name| edited.user(name) == intended(name))
+            changes.keys().all(|name| entries.contains_key(name)) && entries.iter().all(is_met)
         };
-        let has_lines = self.contents.users.values().all(is_indented);
         let edited = has_lines.then(|| Self::parse(&self.name, text).ok());
         edited.flatten().filter(is_as_intended).with_context(|| {
             format!(
@@ -295,10 +423,13 @@ impl Document {
         })
     }
 
-    fn edit(&self, entries: &BTreeMap<String, Option<User>>) -> anyhow::Result<String> {
-        let mut lines: Vec<String> = self.text.lines().map(str::to_owned).collect();
-        let users = &self.contents.users;
-        let last = users.values().map(|(_, index)| *index).max();
+    /// The new text, and whether each user has lines of its own.
+    fn edit(&self, entries: &BTreeMap<String, Option<User>>) -> anyhow::Result<(String, bool)> {
+        let mut lines = Vec::from_iter(self.text.lines().map(Cow::Borrowed));
+        let firsts = || self.contents.users.iter().map(Slot::line);
+        // an entry at the margin shares its line with `users:` or with other keys
+        let has_lines = firsts().all(|at| lines.get(at).is_some_and(|line| line.starts_with(' ')));
+        let last = firsts().max();
         let indent = last
             .and_then(|last| lines.get(last))
             .map_or(2, |line| indentation(line));
@@ -306,32 +437,33 @@ impl Document {
             Some(last) => extent(&lines, last).end,
             None => open_users_block(&mut lines),
         };
-        let place = |name| {
-            users
-                .get(name)
-                .map_or(end..end, |(_, index)| extent(&lines, *index))
+        let place = |name: &str| {
+            self.slot(name)
+                .map_or(end..end, |slot| extent(&lines, slot.line()))
         };
         let mut changes: Vec<_> = entries
             .iter()
             .map(|(name, user)| (place(name), name, user))
             .collect();
         changes.sort_by_key(|(replaced, ..)| replaced.start);
-        let (mut edited, mut copied, indent) = (Vec::new(), 0, " ".repeat(indent));
+        let (mut text, line_end) = (String::with_capacity(self.text.len()), self.line_end());
+        let (mut copied, indent) = (0, " ".repeat(indent));
+        let mut add = |line: &str| text.extend([line, line_end]);
         for (replaced, name, user) in changes {
             // entries that share a line overlap; the caller refuses that layout
-            edited.extend_from_slice(&lines[copied..replaced.start.max(copied)]);
-            edited.extend(user.iter().flat_map(|user| user.lines(name, &indent)));
+            let kept = &lines[copied..replaced.start.max(copied)];
+            kept.iter().for_each(|line| add(line));
+            let new = user.iter().flat_map(|user| user.lines(name, &indent));
+            new.for_each(|line| add(&line));
             copied = replaced.end.max(copied);
         }
-        edited.extend_from_slice(&lines[copied..]);
-        let line_end = self.line_end();
-        let text = String::from_iter(edited.iter().flat_map(|line| [line.as_str(), line_end]));
+        lines[copied..].iter().for_each(|line| add(line));
         ensure!(
             text.len() as u64 + COMMENTS_BYTES_MAX <= side_file::FILE_BYTES_MAX,
             "{} would grow beyond 64 MiB; keep so many users in Redis or an SQL database",
             self.name
         );
-        Ok(text)
+        Ok((text, has_lines))
     }
 }
 
@@ -340,12 +472,13 @@ fn indentation(line: &str) -> usize {
 }
 
 /// The lines of the entry that begins at `first`. Comments behind it belong to the next entry.
-fn extent(lines: &[String], first: usize) -> Range<usize> {
+fn extent(lines: &[Cow<'_, str>], first: usize) -> Range<usize> {
     let Some(indent) = lines.get(first).map(|line| indentation(line)) else {
         return lines.len()..lines.len();
     };
-    let is_content =
-        |(_, line): &(usize, &String)| !line.trim().is_empty() && !line.trim().starts_with('#');
+    let is_content = |(_, line): &(usize, &Cow<'_, str>)| {
+        !line.trim().is_empty() && !line.trim().starts_with('#')
+    };
     let below = lines.iter().enumerate().skip(first + 1).filter(is_content);
     let last = below
         .take_while(|(_, line)| indentation(line) > indent)
@@ -354,14 +487,14 @@ fn extent(lines: &[String], first: usize) -> Range<usize> {
 }
 
 /// Makes `users:` the head of a block, and returns the index of the line below it.
-fn open_users_block(lines: &mut Vec<String>) -> usize {
+fn open_users_block(lines: &mut Vec<Cow<'_, str>>) -> usize {
     let Some(index) = lines.iter().position(|line| line.starts_with("users:")) else {
-        lines.push("users:".to_owned());
+        lines.push("users:".into());
         return lines.len();
     };
     // without an empty value such as `{}`
     let comment = lines[index].find(" #").map_or("", |at| &lines[index][at..]);
-    lines[index] = format!("users:{comment}");
+    lines[index] = format!("users:{comment}").into();
     index + 1
 }
 
@@ -375,9 +508,9 @@ mod tests {
         let document = Document::parse("users.yml", text.to_owned())?;
         let user = password.map(|password| User {
             password: Some(password.to_owned()),
-            ..document.user(name).cloned().unwrap_or_default()
+            ..document.user(name).unwrap_or_default()
         });
-        Ok(document.with_user(name, user.as_ref())?.text)
+        Ok(document.with_user(name, user.as_ref())?.text().to_owned())
     }
 
     #[test]
@@ -406,24 +539,57 @@ mod tests {
         let entries = [("abe", empty.clone()), ("ann", None), ("bob", empty)];
         let entries = entries.map(|(name, user)| (name.to_owned(), user));
         assert_eq!(
-            document.with_users(&entries.into()).expect("edited").text,
+            document.with_users(&entries.into()).expect("edited").text(),
             "# plant\nusers:\n    # night shift\n    \"bob\":\n    \"abe\":\n\nacl: {\"x/#\": 1}\n"
         );
     }
 
+    /// Each user with its line, or the error.
+    fn outcome(parsed: anyhow::Result<Document>) -> Result<Vec<(String, User, usize)>, String> {
+        let parsed = parsed.map_err(|error| error.to_string())?;
+        let (slots, text) = (parsed.contents.users.iter(), parsed.text());
+        let user = |slot: &Slot| (slot.name(text).to_owned(), slot.user(text), slot.line());
+        Ok(slots.map(user).collect())
+    }
+
+    const PLAIN: &str = "users: # all\n  a:\n  b:\n    password: $6$x,y=\n  \"c d\":\n    password: \"p #\" # old\n    allow: false\n    tenant: 't'\n    roles: [\"r\", s]\n\n  # e\n  e:\n    roles:\n    - r\n    acl:\n      a/#: read\n      \"+\": 3\n  f:\n    roles: r\n  g:\nacl:\n  z: 1\n";
+
     #[test]
-    fn a_comment_moves_the_users_lines_as_a_new_parse_would() {
-        let parsed = |text: &str| Document::parse("users.yml", text.to_owned()).expect(text);
-        for (prefix, value) in [
-            ("# new", Some("")),
-            ("# plant", Some("s")),
-            ("# plant", None),
-        ] {
-            let document = parsed(FILE).with_comment(prefix, value);
-            assert_eq!(
-                document.contents.users,
-                parsed(&document.text).contents.users
-            );
+    fn plain_entries_bypass_the_parser_and_the_rest_keeps_its_lines() {
+        let document = Document::parse("users.yml", PLAIN.to_owned()).expect("a valid file");
+        let names = Vec::from_iter(document.plain_entries().map(|entry| entry.name));
+        assert_eq!(names, ["b", "c d", "e", "f"]);
+        let spaced = document.spaced_rest();
+        assert_eq!(spaced.lines().count(), PLAIN.lines().count());
+        let mut pairs = spaced.lines().zip(PLAIN.lines());
+        assert!(pairs.all(|(kept, line)| kept == line || kept.is_empty()));
+    }
+
+    #[test]
+    fn each_small_change_of_plain_entries_is_read_as_the_parser_reads_it() {
+        let signs = (0..128).map(char::from).filter(|c| !c.is_alphanumeric());
+        let signs = signs.filter(|c| !c.is_control() || "\0\t\r\n".contains(*c));
+        let words = [
+            "",
+            "b",
+            "ä",
+            "null",
+            " #",
+            ": ",
+            "\r\n",
+            "\r    allow: no",
+            "\n  b:",
+            "\n    roles: x",
+            "\n      +: 1",
+        ];
+        let pieces = Vec::from_iter(signs.map(String::from).chain(words.map(String::from)));
+        for at in 0..PLAIN.len() {
+            for (piece, end) in pieces.iter().flat_map(|it| [(it, at), (it, at + 1)]) {
+                let text = [&PLAIN[..at], piece, &PLAIN[end..]].concat();
+                let whole = Document::parse_whole("users.yml", text.clone().into());
+                let split = Document::parse("users.yml", text.clone());
+                assert_eq!(outcome(split), outcome(whole), "{text:?}");
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Lists and changes the users and rules of a users file for the HTTP API. Every function here blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use anyhow::Context;
 use corqtt_settings::side_file;
 
 use super::document::{Document, User};
-use super::{check_folder, lock, replace};
+use super::{check_folder, has_text, lock, replace};
 use crate::edit::{Edit, EditError, Listed};
 
 /// What a file has under a key; `None` if it has nothing.
@@ -19,16 +19,20 @@ pub(crate) type Entries = BTreeMap<String, Entry>;
 /// `text`, the file at `path`. It is not parsed again if it is that of `known`.
 pub(crate) fn parse(
     path: &Path,
-    text: String,
+    text: impl Into<Arc<String>>,
     known: Option<Arc<Document>>,
 ) -> anyhow::Result<Arc<Document>> {
+    let text: Arc<String> = text.into();
     match known {
-        Some(known) if known.text() == text => Ok(known),
+        Some(known) if known.text() == *text => Ok(known),
         _ => Document::parse(&path.display().to_string(), text).map(Arc::new),
     }
 }
 
 pub(crate) fn read(path: &Path, known: Option<Arc<Document>>) -> anyhow::Result<Arc<Document>> {
+    if let Some(known) = known.as_ref().filter(|known| has_text(path, known.text())) {
+        return Ok(known.clone());
+    }
     let text =
         side_file::read_yaml(path).with_context(|| format!("cannot read {}", path.display()))?;
     parse(path, text, known)
@@ -38,24 +42,19 @@ pub(crate) fn unsupported(error: &anyhow::Error) -> EditError {
     EditError::Unsupported(format!("{error:#}"))
 }
 
-pub(crate) fn users(document: &Document) -> Vec<Listed> {
-    let users = document.users().filter(|(_, user)| user.is_account());
-    users
-        .map(|(name, user)| {
-            (
-                name.to_owned(),
-                user.allow.unwrap_or(true),
-                user.tenant.clone(),
-            )
-        })
-        .collect()
+/// All accounts, or the one with the name `only`.
+pub(crate) fn users(document: &Document, only: Option<&str>) -> Vec<Listed> {
+    let listed = |(name, user): (&str, User)| {
+        (user.is_account()).then(|| (name.to_owned(), user.allow.unwrap_or(true), user.tenant))
+    };
+    match only {
+        Some(name) => Vec::from_iter(document.user(name).and_then(|user| listed((name, user)))),
+        None => document.users().filter_map(listed).collect(),
+    }
 }
 
 pub(crate) fn own_rules(document: &Document, key: &str) -> Vec<(String, i64)> {
-    document
-        .user(key)
-        .map(|user| user.acl.clone())
-        .unwrap_or_default()
+    document.user(key).map(|user| user.acl).unwrap_or_default()
 }
 
 /// The file, if it can be replaced.
@@ -75,11 +74,11 @@ pub(crate) fn edited(
     edit: Edit,
     (seen, in_force): (Entry, Entry),
 ) -> Result<Entry, EditError> {
-    let in_file = document.user(key).cloned();
+    let in_file = document.user(key);
     let is_edited = in_file != seen && !document.is_unedited();
     let before = if is_edited { in_file } else { in_force };
     let entry = apply(document, before, edit)?;
-    let written = document.with_user(key, entry.as_ref());
+    let written = document.with_users(&[(key.to_owned(), entry.clone())].into());
     written.map(|_| entry).map_err(|error| unsupported(&error))
 }
 
@@ -88,15 +87,15 @@ pub(crate) fn change(
     path: &Path,
     known: Option<Arc<Document>>,
     change: impl FnOnce(&Document) -> Result<Entries, EditError>,
-) -> Result<(Arc<Document>, Vec<String>), EditError> {
+) -> Result<(Arc<Document>, BTreeSet<String>), EditError> {
     let failed =
         |error| EditError::Unsupported(format!("cannot write {}: {error}", path.display()));
     let _lock = lock(path).map_err(failed)?;
     let document = read(path, known).map_err(|error| unsupported(&error))?;
     let mut entries = change(&document)?;
-    entries.retain(|name, entry| document.user(name) != entry.as_ref());
+    entries.retain(|name, entry| document.user(name) != *entry);
     if entries.is_empty() {
-        return Ok((document, Vec::new()));
+        return Ok((document, BTreeSet::new()));
     }
     let edited = document.with_users(&entries);
     let edited = document.marked_as_edited(edited.map_err(|error| unsupported(&error))?);
@@ -143,9 +142,12 @@ pub(crate) fn apply(document: &Document, before: Entry, edit: Edit) -> Result<En
 pub(crate) fn replace_if_unchanged(path: &Path, text: &str, new: &str) -> anyhow::Result<bool> {
     let cannot_write = || format!("cannot write {}", path.display());
     let _lock = lock(path).with_context(cannot_write)?;
-    let found = side_file::read_yaml(path).with_context(cannot_write)?;
-    if found != text {
-        return Ok(found == new);
+    if !has_text(path, text) {
+        // it may be the same text in another encoding
+        let found = side_file::read_yaml(path).with_context(cannot_write)?;
+        if found != text {
+            return Ok(found == new);
+        }
     }
     replace(path, new).with_context(cannot_write)?;
     Ok(true)

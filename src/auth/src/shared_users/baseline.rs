@@ -39,12 +39,22 @@ impl Baseline {
             users: BTreeMap::new(),
         };
         for (name, user) in file.users() {
-            baseline.seen(name).entry = Some(user.clone());
+            baseline.seen(name).entry = Some(user);
         }
         for (name, record) in recorded {
             baseline.seen(name).version = record.version;
         }
         baseline
+    }
+
+    /// Takes one user's entry and version, as [`Self::of`] does.
+    pub(super) fn update(&mut self, name: &str, entry: Entry, record: Option<&Recorded>) {
+        let version = record.map_or(0, |it| it.version);
+        if entry.is_none() && record.is_none() {
+            self.users.remove(name);
+        } else {
+            *self.seen(name) = Seen { entry, version };
+        }
     }
 
     /// For a node that has stored none. The file of a new node holds no edit. A release without baselines wrote the records up

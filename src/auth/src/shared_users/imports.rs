@@ -81,7 +81,7 @@ fn parts(cluster: &Proposer) -> Result<Vec<Part>, String> {
 
 /// The latest entry of each user who was changed or imported.
 pub(super) fn users(cluster: &Proposer) -> Result<BTreeMap<String, Recorded>, String> {
-    let mut users = records::own_users(cluster)?;
+    let mut users = records::own_users(cluster, 0)?;
     for part in parts(cluster)? {
         for (name, entry) in part.users {
             let known = users.entry(name).or_default();

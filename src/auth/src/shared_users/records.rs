@@ -70,10 +70,13 @@ pub(crate) fn all_retired(cluster: &Proposer) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The users who have a record of their own.
-pub(super) fn own_users(cluster: &Proposer) -> Result<BTreeMap<String, Recorded>, String> {
+/// The users who have a record of their own, with a version above `after`.
+pub(super) fn own_users(
+    cluster: &Proposer,
+    after: u64,
+) -> Result<BTreeMap<String, Recorded>, String> {
     let mut users = BTreeMap::new();
-    for (_, record) in cluster.records_after(&user_key(""), 0) {
+    for (_, record) in cluster.records_after(&user_key(""), after) {
         if let Change::File(name, entry) = Change::decode(&record.value)? {
             let version = record.version;
             users.insert(

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The users and rules that were read from files, in either format.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use corqtt_codec::namespace;
@@ -14,14 +14,19 @@ use crate::passwd::document::{User, read_tenant};
 use crate::password::{Scheme, Stored};
 use crate::roles::Roles;
 
+/// What the files have under one key.
+#[derive(Default)]
+pub(super) struct Draft {
+    pub(super) account: Option<Account>,
+    pub(super) rules: Vec<Rule>,
+    pub(super) roles: Vec<String>,
+}
+
 /// The contents of the files, before the rules are compiled.
 #[derive(Default)]
 pub(super) struct Contents {
-    pub(super) accounts: HashMap<Box<str>, Account>,
-    pub(super) rules: HashMap<Box<str>, Vec<Rule>>,
+    pub(super) drafts: BTreeMap<Box<str>, Draft>,
     pub(super) roles: Roles,
-    /// The roles of each user who has some.
-    pub(super) members: HashMap<Box<str>, Vec<String>>,
     /// The top-level `acl`, for every user.
     pub(super) common: Vec<Rule>,
     /// mosquitto's patterns, for anonymous clients too.
@@ -32,12 +37,16 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    pub(super) fn insert_account(&mut self, name: &str, is_allowed: bool, stored: Option<Stored>) {
+    pub(super) fn account(
+        &mut self,
+        name: &str,
+        is_allowed: bool,
+        stored: Option<Stored>,
+    ) -> Account {
         if stored == Some(Stored::Unusable) {
             self.unusable.push(name.to_owned());
         }
-        let account = Account::new(is_allowed, stored.unwrap_or(Stored::Unusable));
-        self.accounts.insert(name.into(), account);
+        Account::new(is_allowed, stored.unwrap_or(Stored::Unusable))
     }
 
     pub(super) fn read_user(&mut self, name: &str, user: Field<'_>, scheme: &Scheme, file: &Path) {
@@ -52,12 +61,7 @@ impl Contents {
             self.warnings.add(file, line, text);
         }
         let roles = user.take("roles").texts();
-        if let Some(role) = roles.iter().find(|role| !self.roles.has(role)) {
-            let text = format_args!(
-                "the role {role:?} of {name:?} is not under roles, so this user is refused"
-            );
-            self.warnings.add(file, line, text);
-        }
+        self.check_roles(name, &roles, file, line);
         let user = User {
             roles,
             password,
@@ -65,38 +69,53 @@ impl Contents {
             tenant,
             acl: Vec::new(),
         };
-        self.add_user(name, &user, rules, scheme);
+        let draft = self.draft_with(name, user, rules, scheme);
+        self.drafts.insert(name.into(), draft);
+    }
+
+    /// Warns of a role that the file lacks. Returns whether it has all.
+    pub(super) fn check_roles(
+        &mut self,
+        name: &str,
+        roles: &[String],
+        file: &Path,
+        line: usize,
+    ) -> bool {
+        let unknown = roles.iter().find(|role| !self.roles.has(role));
+        if let Some(role) = unknown {
+            let text = format_args!(
+                "the role {role:?} of {name:?} is not under roles, so this user is refused"
+            );
+            self.warnings.add(file, line, text);
+        }
+        unknown.is_none()
     }
 
     /// Replaces what the file has under `name`.
     pub(super) fn override_user(&mut self, name: &str, user: Option<&User>, scheme: &Scheme) {
-        self.accounts.remove(name);
-        self.rules.remove(name);
-        self.members.remove(name);
-        if let Some(user) = user {
-            let rule = |(filter, access): &(String, i64)| {
-                Rule::new(filter, Permission::from_number(*access))
-            };
-            let rules = user.acl.iter().map(rule).collect();
-            self.add_user(name, user, rules, scheme);
-        }
+        let draft = self.draft(name, user.cloned().unwrap_or_default(), scheme);
+        self.drafts.insert(name.into(), draft);
     }
 
-    fn add_user(&mut self, name: &str, user: &User, rules: Vec<Rule>, scheme: &Scheme) {
-        let (password, tenant) = (user.password.as_deref(), user.tenant.as_deref());
+    pub(super) fn draft(&mut self, name: &str, user: User, scheme: &Scheme) -> Draft {
+        let rule =
+            |(filter, access): &(String, i64)| Rule::new(filter, Permission::from_number(*access));
+        let rules = user.acl.iter().map(rule).collect();
+        self.draft_with(name, user, rules, scheme)
+    }
+
+    fn draft_with(&mut self, name: &str, user: User, rules: Vec<Rule>, scheme: &Scheme) -> Draft {
         // an empty entry is no user
-        if user.is_account() || !rules.is_empty() {
-            let stored = password.map(|text| scheme.stored(text.as_bytes()));
-            self.insert_account(name, user.allow.unwrap_or(true), stored);
-            if let Some(account) = self.accounts.get_mut(name).filter(|_| tenant.is_some()) {
-                *account = account.clone().in_tenant(tenant);
-            }
-        }
-        if !user.roles.is_empty() {
-            self.members.insert(name.into(), user.roles.clone());
-        }
-        if !rules.is_empty() {
-            self.rules.insert(name.into(), rules);
+        let account = (user.is_account() || !rules.is_empty()).then(|| {
+            let stored = user.password.as_ref();
+            let stored = stored.map(|text| scheme.stored(text.as_bytes()));
+            self.account(name, user.allow.unwrap_or(true), stored)
+                .in_tenant(user.tenant.as_deref())
+        });
+        Draft {
+            account,
+            rules,
+            roles: user.roles,
         }
     }
 }

@@ -20,8 +20,9 @@ pub(super) fn read_passwords(field: &Field<'_>, scheme: &Scheme, into: &mut Cont
         if name.is_empty() || hash.is_empty() {
             return Ok(Some("expected USER:HASH; this line is skipped".to_owned()));
         }
-        let is_repeat = into.accounts.contains_key(name);
-        into.insert_account(name, true, Some(scheme.stored(hash.as_bytes())));
+        let account = into.account(name, true, Some(scheme.stored(hash.as_bytes())));
+        let draft = into.drafts.entry(name.into()).or_default();
+        let is_repeat = draft.account.replace(account).is_some();
         Ok(is_repeat.then(|| {
             format!(
                 "the user {name:?} is there twice, and only the last line counts; remove the other"
@@ -42,7 +43,7 @@ pub(super) fn read_acl(field: &Field<'_>, into: &mut Contents) {
                 return Ok(None);
             }
             ("topic", rest) => (
-                into.rules.entry(user.as_str().into()).or_default(),
+                &mut into.drafts.entry(user.as_str().into()).or_default().rules,
                 Rule::literal,
                 rest,
             ),

@@ -1,38 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Users and rules in files: the `users` block of the source's file, or the two files of mosquitto that it names.
 
-use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use corqtt_settings::side_file::Block;
-use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use corqtt_topics::acl::{Matching, Rules};
 
 use super::contents::Contents;
+use super::user_records::{Member, Records, UserInputs, digest_of_rules};
 use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
 use crate::edit::Listed;
 use crate::file_rules::read_rules;
-use crate::interner::Interner;
-use crate::passwd::edit::Entries;
 use crate::password::{Scheme, Stored};
-use crate::roles::{Membership, Roles};
-
-/// The roles of a user. Users with the same roles and `deny` rules share one value.
-pub(crate) struct Member {
-    pub(crate) roles: Vec<String>,
-    /// `Err` is a role that the file lacks.
-    pub(crate) membership: Result<Membership, String>,
-}
+use crate::roles::Roles;
 
 pub(crate) struct Users {
     place: String,
     scheme: Scheme,
-    accounts: HashMap<Box<str>, Account>,
-    /// Each with the common rules joined in.
-    rules: HashMap<Box<str>, Arc<Rules>>,
+    pub(crate) records: Arc<Records>,
     pub(crate) roles: Roles,
-    members: HashMap<Box<str>, Arc<Member>>,
     /// For a key without rules of its own.
     pub(crate) common: Arc<Rules>,
     /// The rules of the empty key, without the top-level `acl`.
@@ -48,11 +35,11 @@ impl Users {
     /// Begins the warning about a file without users.
     pub(crate) const NO_USERS: &str = "there are no users";
 
-    /// `overrides` count instead of the file's entries. `located` gets the warnings that name their own file and line.
+    /// `located` gets the warnings that name their own file and line.
     pub(crate) fn read(
         root: &mut Block<'_>,
         path: &Path,
-        overrides: &Entries,
+        inputs: UserInputs<'_>,
         warnings: &mut Vec<String>,
         located: &mut Vec<String>,
     ) -> Self {
@@ -71,7 +58,7 @@ impl Users {
         for (name, user) in users.entries() {
             contents.read_user(&name, user, &scheme, path);
         }
-        for (name, user) in overrides {
+        for (name, user) in inputs.overrides {
             contents.override_user(name, user.as_ref(), &scheme);
         }
         mosquitto::read_passwords(&passwords, &scheme, &mut contents);
@@ -85,38 +72,55 @@ impl Users {
             );
             contents.patterns = Rules::allow_all().rules().to_vec();
         }
+        let nameless = contents.drafts.get("").into_iter().flat_map(|it| &it.rules);
+        let anonymous = Rules::new(nameless.chain(&contents.patterns).cloned(), matching);
+        let records = Records::new(&mut contents, inputs, (&scheme, matching), path);
         if let Some(first) = contents.unusable.first() {
             let count = contents.unusable.len();
             warnings.push(format!(
                 "the stored password of {count} user(s), first {first:?}, does not fit password-hash, so no password admits them"
             ));
         }
-        if contents.accounts.is_empty() {
+        let count = records.names().count();
+        if count == 0 {
             warnings.push(format!(
                 "{}; add one with `corqtt passwd {} USER --acl '#=3'`, or allow anonymous clients with CORQTT_AUTH_WAY=anonymous",
                 Self::NO_USERS,
                 path.display()
             ));
         }
-        located.extend(std::mem::take(&mut contents.warnings).into_lines());
+        located.extend(contents.warnings.into_lines());
+        let (common, patterns) = (contents.common, contents.patterns);
+        let of_users = records.all().iter().map(|record| record.digest);
+        let of_patterns = digest_of_rules("patterns", "", &patterns);
         Self {
+            place: format!("{count} users of {}", path.display()),
+            digests: (
+                of_users.fold(0, u64::wrapping_add),
+                digest_of_rules("common", "", &common).wrapping_add(of_patterns),
+            ),
+            common: Arc::new(Rules::new(common.into_iter().chain(patterns), matching)),
+            anonymous: Arc::new(anonymous),
+            records: Arc::new(records),
+            roles: contents.roles,
             is_of_mosquitto: passwords.is_present(),
-            ..Self::compile(contents, scheme, matching, path)
+            scheme,
         }
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.accounts.keys().map(|name| &**name)
+        self.records.names()
     }
 
     /// Each user's rules, with the common ones joined in. Users without rules of their own are left out.
     pub(crate) fn rules_by_user(&self) -> impl Iterator<Item = (&str, &Rules)> {
-        self.rules.iter().map(|(name, rules)| (&**name, &**rules))
+        let records = self.records.all().iter();
+        records.filter_map(|record| Some((&*record.name, record.rules.as_deref()?)))
     }
 
     /// `None`: the user has no roles.
     pub(crate) fn member(&self, name: &str) -> Option<&Member> {
-        self.members.get(name).map(|member| &**member)
+        self.records.get(name)?.member.as_deref()
     }
 
     /// Whether a role makes the user's name its client id.
@@ -128,111 +132,13 @@ impl Users {
     }
 
     pub(crate) fn listed(&self) -> Vec<Listed> {
-        let accounts = self.accounts.iter();
-        let listed = accounts.map(|(name, account)| {
+        let listed = self.records.all().iter().filter_map(|record| {
+            let account = record.account.as_ref()?;
             let tenant = account.named_tenant().map(str::to_owned);
-            (name.to_string(), account.is_allowed(), tenant)
+            Some((record.name.to_string(), account.is_allowed(), tenant))
         });
         listed.collect()
     }
-
-    fn compile(contents: Contents, scheme: Scheme, matching: Matching, path: &Path) -> Self {
-        let digests = digests(&contents);
-        let members = members(&contents, matching);
-        let mut interner = Interner::<Rules>::default();
-        let common = [&*contents.common, &*contents.patterns].concat();
-        let mut join = |own: &[Rule]| interner.intern(Rules::with_common(own, &common, matching));
-        let nameless = contents.rules.get("").into_iter().flatten();
-        let anonymous = Rules::new(nameless.chain(&contents.patterns).cloned(), matching);
-        Self {
-            anonymous: Arc::new(anonymous),
-            place: format!("{} users of {}", contents.accounts.len(), path.display()),
-            common: join(&[]),
-            rules: contents
-                .rules
-                .into_iter()
-                .map(|(name, own)| (name, join(&own)))
-                .collect(),
-            accounts: contents.accounts,
-            roles: contents.roles,
-            members,
-            digests,
-            is_of_mosquitto: false,
-            scheme,
-        }
-    }
-}
-
-/// A role is judged on its own, so the common `deny` rules and the user's own are joined into each.
-fn members(contents: &Contents, matching: Matching) -> HashMap<Box<str>, Arc<Member>> {
-    let compile = |roles: &[String], denies: &[&Rule]| {
-        let join = |role: Arc<Rules>| {
-            let rules = role.rules().iter().chain(denies.iter().copied());
-            Arc::new(Rules::new(rules.cloned(), matching))
-        };
-        let Membership { rules, options } = contents.roles.membership(roles);
-        let rules = rules.into_iter().map(join).collect();
-        let unknown = roles.iter().find(|role| !contents.roles.has(role));
-        Arc::new(Member {
-            membership: unknown
-                .cloned()
-                .map_or(Ok(Membership { rules, options }), Err),
-            roles: roles.to_vec(),
-        })
-    };
-    let (mut shared, mut members) = (HashMap::new(), HashMap::new());
-    for (name, roles) in &contents.members {
-        let rules = contents
-            .rules
-            .get(name)
-            .into_iter()
-            .flatten()
-            .chain(&contents.common);
-        let denies = Vec::from_iter(rules.filter(|rule| rule.permission() == Permission::Deny));
-        let member = shared.entry((roles, denies));
-        let member = member.or_insert_with_key(|(roles, denies)| compile(roles, denies));
-        members.insert(name.clone(), Arc::clone(member));
-    }
-    members
-}
-
-/// Sums, so that the order does not matter.
-fn digests(contents: &Contents) -> (u64, u64) {
-    let hash =
-        |parts: [&str; 3], number: u64| xxh3_64_with_seed(parts.join("\0").as_bytes(), number);
-    let accounts = contents
-        .accounts
-        .iter()
-        .map(|(name, account)| match account {
-            Account::InTenant(member) => hash(["tenant", name, &member.1], 0),
-            _ => hash(
-                ["user", name, ""],
-                matches!(account, Account::Allowed(_)).into(),
-            ),
-        });
-    let own = contents
-        .rules
-        .iter()
-        .map(|(name, rules)| ("own", &**name, rules));
-    let shared = [
-        ("common", "", &contents.common),
-        ("patterns", "", &contents.patterns),
-    ];
-    let of_rules = |(kind, name, rules): (&str, &str, &Vec<Rule>)| {
-        let of_rule = |rule: &Rule| hash([kind, name, rule.filter()], rule.permission() as u64);
-        rules.iter().map(of_rule).fold(0, u64::wrapping_add)
-    };
-    let members = contents
-        .members
-        .iter()
-        .flat_map(|(name, roles)| roles.iter().map(move |role| hash(["role", name, role], 0)));
-    (
-        accounts
-            .chain(own.map(of_rules))
-            .chain(members)
-            .fold(0, u64::wrapping_add),
-        shared.map(of_rules).into_iter().fold(0, u64::wrapping_add),
-    )
 }
 
 impl Source for Users {
@@ -249,7 +155,8 @@ impl Source for Users {
     }
 
     fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>> {
-        Box::pin(async { Ok(self.rules.get(key).unwrap_or(&self.common).clone()) })
+        let own = self.records.get(key).and_then(|it| it.rules.as_ref());
+        Box::pin(async move { Ok(own.unwrap_or(&self.common).clone()) })
     }
 }
 
@@ -263,14 +170,15 @@ impl Accounts for Users {
     }
 
     fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account> {
-        Box::pin(async { Ok(self.accounts.get(key).cloned().unwrap_or(Account::Unknown)) })
+        let account = self.records.get(key).and_then(|it| it.account.clone());
+        Box::pin(async { Ok(account.unwrap_or(Account::Unknown)) })
     }
 
     fn decoy(&self) -> Stored {
-        let any = self
-            .accounts
-            .values()
-            .find_map(|account| account.password().ok());
+        // in a fleet, the middle one is a device, and the first may be its administrator
+        let (before, from) = self.records.all().split_at(self.records.all().len() / 2);
+        let mut records = from.iter().chain(before);
+        let any = records.find_map(|record| record.account.as_ref()?.password().ok());
         any.cloned().unwrap_or_else(|| self.scheme.decoy())
     }
 }

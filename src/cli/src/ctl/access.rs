@@ -104,7 +104,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> Result<()> {
             let is_taken = format!("{user} exists; users passwd and users acl change a user");
             // before a password is asked for, and for a broker of 0.6.0, which would replace the user
             if exists(ctl, &user)? {
-                let own = ctl.get(USERS_ROUTE)?;
+                let own = ctl.get(&of_name(USERS_ROUTE, &user))?;
                 return Err(Exit::Failed.because(match find(&own, "username", &user).is_object() {
                     true => is_taken,
                     false => format!("{user} exists outside this tenant; all tenants share the names of users, so choose another"),
@@ -201,7 +201,7 @@ fn delete_user(ctl: &Context, user: &str, route: &str) -> Result<()> {
     if exists(ctl, user).is_ok_and(|exists| !exists)
         && items(&ctl.get(&format!("{route}/acl"))?).is_empty()
     {
-        let answer = ctl.answer(Method::GET, ALL_USERS_ROUTE, None)?;
+        let answer = ctl.answer(Method::GET, &of_name(ALL_USERS_ROUTE, user), None)?;
         let hint = match answer.header("x-unlisted-sources") {
             "" => "corqtt ctl users lists them".to_owned(),
             names => format!("the broker cannot change the users of {names}"),
@@ -224,7 +224,7 @@ fn delete_user(ctl: &Context, user: &str, route: &str) -> Result<()> {
 
 /// Names the ways in and the sessions that a deletion does not reach, as far as the caller may read them.
 fn warn_of_what_is_left(ctl: &Context, user: &str) {
-    let left = ctl.get(ALL_USERS_ROUTE).unwrap_or_default();
+    let left = ctl.get(&of_name(ALL_USERS_ROUTE, user)).unwrap_or_default();
     for other in items(&left)
         .iter()
         .filter(|other| other["username"] == user)
@@ -250,8 +250,13 @@ fn warn_of_what_is_left(ctl: &Context, user: &str) {
     }
 }
 
+/// The route that lists the users of one name. A broker of 0.6.0 answers it with all users.
+fn of_name(route: &str, user: &str) -> String {
+    with_query(route, &[("username", Some(user))])
+}
+
 fn exists(ctl: &Context, user: &str) -> Result<bool> {
-    let users = ctl.get_unscoped(USERS_ROUTE)?;
+    let users = ctl.get_unscoped(&of_name(USERS_ROUTE, user))?;
     Ok(find(&users, "username", user).is_object())
 }
 

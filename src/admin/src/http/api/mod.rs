@@ -43,6 +43,7 @@ mod request;
 mod resend;
 mod retained;
 mod retained_pruning;
+pub(crate) mod roles;
 mod scrub;
 mod statistics;
 mod stores;
@@ -249,6 +250,7 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &outputs::OUTPUTS,
     &outputs::PURGE_OUTPUT,
     &reload::RELOAD,
+    &roles::ROLES,
     &scrub::SCRUB,
     &statistics::ONLINE,
     &statistics::OVERALL,

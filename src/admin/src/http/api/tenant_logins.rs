@@ -70,7 +70,7 @@ async fn find(sources: &Sources, name: &str) -> Result<TenantLogins, Failure> {
     if let Some(admin) = &sources.auth_admin {
         let (others, own) = admin.other_users().await?;
         let users = admin
-            .users()
+            .users(None)
             .await
             .map_err(|_| found.unlisted_sources.push(own))
             .unwrap_or_default();

@@ -1,0 +1,320 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Takes the *plain* entries out of a users file, since the YAML parser needs a second for 100,000 users.
+//!
+//! An entry is plain if it has the form that corqtt writes, with or without the quotes, and gives no cause for a warning:
+//!
+//! ```yaml
+//!   "ann":
+//!     password: "$6$..."
+//!     roles: ["pump"]
+//!     acl:
+//!       "plant/#": 3
+//! ```
+//!
+//! The parser reads the *rest*, and finds all errors. Of each run of plain entries, the first and the last stay in the rest, so
+//! the lines around the run mean there what they mean in the file.
+
+use std::ops::Range;
+
+use corqtt_codec::namespace;
+use corqtt_topics::acl::{Permission, Rule};
+
+use super::document::User;
+use crate::file_rules::{check, read_access};
+
+/// YAML limits a key to 1,024 characters.
+const KEY_BYTES_MAX: usize = 1000;
+
+/// Where a plain entry is in its file.
+#[derive(Clone)]
+pub(super) struct Place {
+    /// The index of its first line.
+    pub(super) line: usize,
+    pub(super) name: Range<usize>,
+    pub(super) bytes: Range<usize>,
+}
+
+/// A file without the entries that were taken out.
+#[derive(Clone, Default)]
+pub(super) struct Rest {
+    text: String,
+    gaps: Vec<Gap>,
+    /// The index in the file of the line at which each run begins. The parser must find a user there.
+    pub(super) runs: Vec<usize>,
+}
+
+/// Lines that the rest lacks.
+#[derive(Clone, Copy, Default)]
+struct Gap {
+    /// The offset and the index of the rest's line behind the gap.
+    offset: usize,
+    line: usize,
+    /// In this gap and all earlier ones.
+    missing_lines: usize,
+}
+
+impl Rest {
+    /// With nothing taken out.
+    pub(super) fn whole(text: &str) -> Self {
+        Self {
+            text: text.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
+    pub(super) const fn is_whole(&self) -> bool {
+        self.gaps.is_empty()
+    }
+
+    /// The index in the file of the rest's line with this index.
+    pub(super) fn line_in_file(&self, line: usize) -> usize {
+        let before = &self.gaps[..self.gaps.partition_point(|gap| gap.line <= line)];
+        line + before.last().map_or(0, |gap| gap.missing_lines)
+    }
+
+    /// The text with empty lines in its gaps, so that each line has its number.
+    pub(super) fn spaced(&self) -> String {
+        let (mut text, mut last) = (String::new(), Gap::default());
+        for &gap in &self.gaps {
+            text += &self.text[last.offset..gap.offset];
+            text += &"\n".repeat(gap.missing_lines - last.missing_lines);
+            last = gap;
+        }
+        text + &self.text[last.offset..]
+    }
+
+    /// Adds the text that stands before an entry, and leaves out the entry's `lines`.
+    fn skip(&mut self, before: &str, lines: Range<usize>) {
+        let missing_lines = self.gaps.last().map_or(0, |gap| gap.missing_lines);
+        if before.is_empty() {
+            self.gaps.pop();
+        }
+        self.text += before;
+        self.gaps.push(Gap {
+            offset: self.text.len(),
+            line: lines.start - missing_lines,
+            missing_lines: missing_lines + lines.len(),
+        });
+    }
+}
+
+/// The entries that are taken out of `text`, and the rest.
+pub(super) fn split(text: &str) -> (Vec<Place>, Rest) {
+    let (mut taken, mut rest, mut copied) = (Vec::new(), Rest::default(), 0);
+    let is_heading = |line: &Line<'_>| line.indent == 0 && line.field() == Some(("users", ""));
+    let lines = lines(text).skip_while(|line| !is_heading(line)).skip(1);
+    let mut lines = lines.take_while(|line| line.indent > 0).peekable();
+    let indent = lines.peek().map_or(0, |line| line.indent);
+    // the latest entry of a run is taken out once another one follows it
+    let (mut entry, mut is_in_run, mut latest) = (Vec::new(), false, None);
+    while let Some(first) = lines.next() {
+        entry.clear();
+        entry.push(first);
+        while let Some(line) = lines.next_if(|line| line.indent > indent) {
+            entry.push(line);
+        }
+        let (first, last) = (&entry[0], &entry[entry.len() - 1]);
+        let is_compact = first.indent == indent && last.index - first.index < entry.len();
+        let fields = is_compact.then(|| Fields::read(&entry)).flatten();
+        let Some(fields) = fields.filter(Fields::needs_no_remark) else {
+            (is_in_run, latest) = (false, None);
+            continue;
+        };
+        if !std::mem::replace(&mut is_in_run, true) {
+            rest.runs.push(first.index);
+            continue;
+        }
+        let name = first.bytes.start + indent + usize::from(first.text.starts_with(QUOTES));
+        let place = Place {
+            line: first.index,
+            name: name..name + fields.name.len(),
+            bytes: first.bytes.start..last.bytes.end,
+        };
+        if let Some((place, end)) = latest.replace((place, last.index + 1)) {
+            rest.skip(&text[copied..place.bytes.start], place.line..end);
+            copied = place.bytes.end;
+            taken.push(place);
+        }
+    }
+    rest.text += &text[copied..];
+    (taken, rest)
+}
+
+/// The user of an entry that [`split`] has taken out.
+pub(super) fn user(entry: &str) -> User {
+    let fields = Fields::read(&Vec::from_iter(lines(entry))).expect("it was read before");
+    let rule = |(filter, access): (&str, i64)| (filter.to_owned(), access);
+    User {
+        password: fields.password.map(str::to_owned),
+        allow: fields.allow,
+        acl: fields.acl.into_iter().map(rule).collect(),
+        tenant: fields.tenant.map(str::to_owned),
+        roles: fields.roles.into_iter().map(str::to_owned).collect(),
+    }
+}
+
+struct Line<'a> {
+    index: usize,
+    bytes: Range<usize>,
+    indent: usize,
+    /// Without the indentation and the line end.
+    text: &'a str,
+}
+
+/// The lines that are neither blank nor comments.
+fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
+    let mut offset = 0;
+    let all = text.split_inclusive('\n').enumerate();
+    all.filter_map(move |(index, line)| {
+        let bytes = offset..offset + line.len();
+        offset = bytes.end;
+        let line = line.strip_suffix('\n').unwrap_or(line);
+        let line = line.strip_suffix('\r').unwrap_or(line);
+        let text = line.trim_start_matches(' ');
+        // a CR would end the comment
+        let is_comment = text.starts_with('#') && !text.contains('\r');
+        (!text.is_empty() && !is_comment).then_some(Line {
+            index,
+            bytes,
+            indent: line.len() - text.len(),
+            text,
+        })
+    })
+}
+
+impl<'a> Line<'a> {
+    /// The key of `KEY: VALUE` or `KEY:`, and what follows it unless that is a comment.
+    fn field(&self) -> Option<(&'a str, &'a str)> {
+        let (key, rest) = scalar(self.text).filter(|(key, _)| key.len() <= KEY_BYTES_MAX)?;
+        match rest.strip_prefix(':')? {
+            _ if !self.is_simple() => None,
+            rest if is_blank(rest) => Some((key, "")),
+            rest => Some((key, rest.strip_prefix(' ')?.trim_start_matches(' '))),
+        }
+    }
+
+    /// The value of `- VALUE`.
+    fn item(&self) -> Option<&'a str> {
+        value(self.text.strip_prefix("- ")?).filter(|_| self.is_simple())
+    }
+
+    /// Whether it is printable ASCII without escapes.
+    fn is_simple(&self) -> bool {
+        // without an early exit, the compiler checks many bytes at once
+        (self.text.bytes()).fold(true, |all, byte| {
+            all & matches!(byte, b' '..=b'[' | b']'..=b'~')
+        })
+    }
+}
+
+const QUOTES: [char; 2] = ['"', '\''];
+
+/// The text at the beginning, which is neither empty nor null, and what follows it.
+fn scalar(text: &str) -> Option<(&str, &str)> {
+    let is_in_word = |byte: u8| {
+        byte.is_ascii_alphanumeric()
+            || matches!(byte, b'#'..=b'%' | b'+'..=b'/' | b'=' | b'@' | b'_')
+    };
+    let (scalar, rest) = match text.chars().next()? {
+        quote if QUOTES.contains(&quote) => text[1..].split_once(quote)?,
+        '#' | '%' | ',' | '-' | '@' => return None,
+        _ => Some(text.split_at(text.bytes().take_while(|byte| is_in_word(*byte)).count()))
+            .filter(|(word, _)| !word.eq_ignore_ascii_case("null"))?,
+    };
+    (!scalar.is_empty()).then_some((scalar, rest))
+}
+
+/// A text that only a comment may follow.
+fn value(text: &str) -> Option<&str> {
+    let (scalar, rest) = scalar(text)?;
+    is_blank(rest).then_some(scalar)
+}
+
+/// Whether the end of a line has nothing but a comment.
+fn is_blank(end: &str) -> bool {
+    let trimmed = end.trim_start_matches(' ');
+    trimmed.is_empty() || trimmed.starts_with('#') && trimmed.len() < end.len()
+}
+
+/// The texts of `[A, B]`, or else the one text.
+fn values(text: &str) -> Option<Vec<&str>> {
+    let Some(list) = text.strip_prefix('[') else {
+        return Some(vec![value(text)?]);
+    };
+    let (list, _) = list.split_once(']').filter(|(_, end)| is_blank(end))?;
+    let items = list.split(',').map(|item| scalar(item.trim_matches(' ')));
+    items
+        .map(|item| item.and_then(|(text, rest)| rest.is_empty().then_some(text)))
+        .collect()
+}
+
+#[derive(Default)]
+struct Fields<'a> {
+    name: &'a str,
+    password: Option<&'a str>,
+    allow: Option<bool>,
+    tenant: Option<&'a str>,
+    roles: Vec<&'a str>,
+    acl: Vec<(&'a str, i64)>,
+}
+
+impl<'a> Fields<'a> {
+    /// `None`: the entry has another form.
+    fn read(entry: &[Line<'a>]) -> Option<Self> {
+        let (first, mut lines) = entry.split_first()?;
+        let mut fields = Self {
+            name: first.field().filter(|(_, rest)| rest.is_empty())?.0,
+            ..Self::default()
+        };
+        let indent = lines.first().map_or(0, |line| line.indent);
+        while let Some((line, more)) = lines.split_first() {
+            let is_below = |next: &&Line<'_>| {
+                next.indent > indent || next.indent == indent && next.text.starts_with('-')
+            };
+            let below;
+            (below, lines) = more.split_at(more.iter().take_while(is_below).count());
+            if line.indent != indent || below.iter().any(|it| it.indent != below[0].indent) {
+                return None;
+            }
+            // the guards leave a repeated key to the parser
+            match (line.field()?, below) {
+                (("password", text), []) if fields.password.is_none() => {
+                    fields.password = Some(value(text)?);
+                }
+                (("allow", text), []) if fields.allow.is_none() => {
+                    fields.allow = Some(value(text)?.parse().ok()?);
+                }
+                (("tenant", text), []) if fields.tenant.is_none() => {
+                    fields.tenant = Some(value(text)?);
+                }
+                (("roles", text), []) if fields.roles.is_empty() => fields.roles = values(text)?,
+                (("roles", ""), [_, ..]) if fields.roles.is_empty() => {
+                    fields.roles = below.iter().map(Line::item).collect::<Option<_>>()?;
+                }
+                (("acl", ""), [_, ..]) if fields.acl.is_empty() => {
+                    let rule = |line: &Line<'a>| {
+                        let (filter, access) = line.field()?;
+                        Some((filter, read_access(value(access)?)?))
+                    };
+                    fields.acl = below.iter().map(rule).collect::<Option<_>>()?;
+                }
+                _ => return None,
+            }
+        }
+        Some(fields)
+    }
+
+    /// Whether no rule is repeated or doubtful, and the tenant is valid.
+    fn needs_no_remark(&self) -> bool {
+        let mut filters = Vec::from_iter(self.acl.iter().map(|(filter, _)| *filter));
+        filters.sort_unstable();
+        let is_sound = |filter: &&str| check(&Rule::new(filter, Permission::Read)) == Ok(None);
+        filters.is_sorted_by(|one, next| one < next)
+            && filters.iter().all(is_sound)
+            && self.tenant.is_none_or(namespace::is_name)
+    }
+}
