@@ -1,0 +1,129 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A large users file, and many access rules."""
+
+import base64
+import contextlib
+import csv
+import itertools
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from harness.broker import DEFAULT_SHARDS, Broker
+from harness.cluster import Cluster
+from wide.loads import publishes, send_all
+from wide.operators import copy_and_sync
+from wide.rig import Rig, cpu_seconds
+from wide.scenario import Timing, elapsed, scenario
+
+REPEATS, MESSAGES = 3, 50_000
+FEW_USERS, FEW_RULES = 500, 10
+ROLES = yaml.safe_dump({"roles": {"device": {"acl": {"plant/%c/#": "readwrite"}, "username-as-client-id": True}}})
+
+
+def auth(file: Path) -> dict[str, Any]:
+    return {"auth": {"way": "username", "datasource": "file", "conf-path": str(file)}}
+
+
+def stored_passwords(count: int) -> Iterator[tuple[str, str]]:
+    """In the form of `mosquitto_passwd`, which both brokers read."""
+    for number in range(count):
+        salt, digest = (base64.b64encode(random.randbytes(size)).decode() for size in (12, 64))
+        yield f"device-{number}", f"$7$101${salt}${digest}"
+
+
+def users_file(rig: Rig, count: int) -> Path:
+    entries = (f'  "{name}":\n    password: "{stored}"\n    roles: ["device"]\n' for name, stored in stored_passwords(count))
+    (file := rig.folder / "users.yml").write_text(f"users:\n{''.join(entries)}{ROLES}")
+    return file
+
+
+@scenario(10_000, "users", mosquitto=True, previous=False)
+def users_start(rig: Rig, count: int) -> Iterator[Timing]:
+    (passwords := rig.folder / "passwords").write_text("".join(f"{name}:{stored}\n" for name, stored in stored_passwords(count)))
+    settings = auth(users_file(rig, count))
+    if not rig.is_mosquitto:
+        # The first start creates the store.
+        rig.broker().stop()
+    yield Timing("A start with a users file", elapsed(lambda: rig.broker(settings, f"password_file {passwords}\n")))
+
+
+def changes(rig: Rig, count: int) -> dict[str, float]:
+    file, names = users_file(rig, count), (f"new-{number}" for number in itertools.count())
+    passwd = elapsed(lambda: rig.command("passwd", file, next(names), "--role=device", stdin="secret"), REPEATS)
+    broker = rig.broker(auth(file))
+    add = elapsed(lambda: rig.ctl(broker, "users", "add", next(names), "--role=device", stdin="secret"), REPEATS)
+    return {"`passwd`": passwd, "`ctl users add`": add}
+
+
+@scenario(10_000, "users", previous=False)
+def users_change(rig: Rig, count: int) -> Iterator[Timing]:
+    with Rig(rig.program) as small:
+        few = changes(small, FEW_USERS)
+    many = changes(rig, count)
+    write = elapsed(lambda: copy_and_sync(rig.folder / "users.yml", rig.folder / "copy"), REPEATS)
+    for job, seconds in many.items():
+        yield Timing(job, seconds, (f"with {FEW_USERS} users, plus a synced copy of the file", few[job] + write))
+
+
+def nodes_with_own_files(rig: Rig, text: str, count: int) -> list[Broker]:
+    def settings(place: int) -> dict[str, Any]:
+        (file := rig.folder / f"users{place}" / "users.yml").parent.mkdir()
+        file.write_text(text)
+        return auth(file) | rig.operator.settings
+
+    if count == 1:
+        return [rig.broker(settings(0))]
+    cluster = Cluster(0, places=count, directory=rig.folder, store="fjall", shards=DEFAULT_SHARDS, program=rig.program)
+    rig.callback(cluster.kill)
+    for place in range(count):
+        cluster.nodes.append(cluster.spawn(place, more=settings(place)))
+        cluster.await_ready(place)
+    cluster.await_votes()
+    return cluster.nodes
+
+
+def import_time(rig: Rig, count: int, size: int) -> tuple[float, float]:
+    """The seconds until `size` nodes admit the new users, and the CPU time of those nodes."""
+    rig.command("init", rig.folder / "site", "c01=127.0.0.1")
+    nodes = nodes_with_own_files(rig, next(rig.folder.glob("site/*/users/mqtt.yml")).read_text() + ROLES, size)
+    devices, passwords, seconds = rig.folder / "devices.csv", rig.folder / "passwords.csv", []
+    devices.write_text("username,roles\n" + "".join(f"device-{number},device\n" for number in range(count)))
+    words = ("users", "import", devices, "--generate", passwords)
+    cpu = cpu_seconds(nodes, lambda: seconds.append(elapsed(lambda: rig.ctl(nodes[0], *words))))
+    _, *logins = csv.reader(passwords.read_text().splitlines())
+    assert len(logins) == count
+    for node, (user, password) in itertools.product(nodes, logins[:: count // 20] + logins[-1:]):
+        with contextlib.closing(rig.client(node, username=user, password=password.encode())) as device:
+            device.expect_alive()
+    return seconds[0], cpu
+
+
+@scenario(10_000, "users", previous=False)
+def users_import(rig: Rig, count: int) -> Iterator[Timing]:
+    for size, where in ((1, ""), (3, ", three nodes")):
+        with Rig(rig.program) as own:
+            seconds, cpu = import_time(own, count, size)
+        yield Timing(f"`ctl users import`{where}", seconds, ("the brokers' CPU time", cpu))
+
+
+def cpu_with_rules(rig: Rig, count: int) -> float:
+    """Each message has another topic than the one before, so each is judged."""
+    filters = [f"plant/+/signal{number}" for number in range(count)]
+    (rules := rig.folder / "rules").write_text("user gateway\n" + "".join(f"topic write {name}\n" for name in filters))
+    user = {"password": "secret", "acl": dict.fromkeys(filters, "write")}
+    (file := rig.folder / "users.yml").write_text(yaml.safe_dump({"password-hash": 0, "users": {"gateway": user}}))
+    broker = rig.broker(auth(file), f"acl_file {rules}\n")
+    gateway = rig.client(broker, username="gateway", password=b"secret")
+    messages = publishes(f"plant/7/signal{number % count}" for number in range(MESSAGES))
+    return cpu_seconds([broker], lambda: send_all(gateway, messages))
+
+
+@scenario(100, "rules", mosquitto=True)
+def access_rules(rig: Rig, count: int) -> Iterator[Timing]:
+    with Rig(rig.program) as small:
+        floor = (f"with {FEW_RULES} rules", cpu_with_rules(small, FEW_RULES))
+    yield Timing("CPU: 50,000 messages are judged by rules like `plant/+/signalN`", cpu_with_rules(rig, count), floor)
