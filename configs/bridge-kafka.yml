@@ -1,7 +1,7 @@
 # The Kafka bridge. Start the broker with
 #   bridge-way: 1
 #   bridge-path: configs/bridge-kafka.yml
-# docs/reference/kafka.md describes the records and every key. Lines that are commented out show defaults or examples.
+# docs/kafka.md describes the records and every key. Lines that are commented out show defaults or examples.
 
 kafka-options:
   brokers: [localhost:9092]

@@ -19,7 +19,7 @@ const ROWS: &[(&str, &str)] = &[
     ("check_retain_source", "a retained message stays when its publisher loses access"),
     ("", "a client id that belongs to another user is refused, and so is a subscription without any readable topic"),
     ("", "topic levels, subscriptions and retained messages have limits; see docs/limits.md"),
-    ("", "$SYS lacks a few of mosquitto's topics; docs/reference/mosquitto.md lists them"),
+    ("", "$SYS lacks a few of mosquitto's topics; docs/internals/details/mosquitto.md lists them"),
 ];
 
 pub(super) fn list(conf: &Conf, report: &mut Report) {
