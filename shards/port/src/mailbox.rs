@@ -37,8 +37,12 @@ impl<T> Shared<T> {
         lock(&self.inbox)
     }
 
-    fn wake(&self) {
-        if self.armed.swap(false, Ordering::AcqRel) {
+    /// Wakes the receiver if it is armed. A condition variable loses a notification that comes before the wait, so its
+    /// caller passes the lock. That is released first, or the receiver would wake up only to wait for it.
+    fn wake(&self, inbox: Option<MutexGuard<'_, Vec<T>>>) {
+        let is_armed = self.armed.swap(false, Ordering::AcqRel);
+        drop(inbox);
+        if is_armed {
             match &self.waker {
                 // the counter cannot overflow: it is written once per arming
                 Waker::Eventfd(fd) => {
@@ -97,14 +101,7 @@ impl<T> Sender<T> {
         }
         let mut inbox = self.0.inbox();
         inbox.push(message);
-        // A condition variable loses a notification that comes before the wait, so notify under the lock. An eventfd
-        // remembers the notification and needs no lock.
-        if matches!(self.0.waker, Waker::Condvar(_)) {
-            self.0.wake();
-        } else {
-            drop(inbox);
-            self.0.wake();
-        }
+        self.0.wake(Some(inbox));
     }
 
     /// Pushes one message without waking the receiver, which finds the message when it next wakes up.
@@ -116,9 +113,8 @@ impl<T> Sender<T> {
 
     /// Wakes the receiver for the messages of [`Self::push_quietly`].
     pub fn wake(&self) {
-        // as in `push`, only a condition variable is notified under the lock
-        let _locked = matches!(self.0.waker, Waker::Condvar(_)).then(|| self.0.inbox());
-        self.0.wake();
+        let inbox = matches!(self.0.waker, Waker::Condvar(_)).then(|| self.0.inbox());
+        self.0.wake(inbox);
     }
 }
 
@@ -276,9 +272,7 @@ mod tests {
         while !sender.0.armed.load(Ordering::SeqCst) {
             std::thread::yield_now();
         }
-        let inbox = sender.0.inbox();
-        sender.0.wake();
-        drop(inbox);
+        sender.wake();
         while !sender.0.armed.load(Ordering::SeqCst) {
             std::thread::yield_now();
         }
