@@ -2,7 +2,8 @@
 //! Spaces the entries with this node's rows. An entry costs every member a sync and several round trips, however few rows it
 //! has.
 //!
-//! A single change that a client may wait for is proposed at once.
+//! A change that a client may wait for is proposed at once, except in a storm of connections. There the time that fewer
+//! entries save outweighs the wait.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::entry::Delta;
 
 /// The shortest pause before an entry that is not full. An entry that a client may wait for can go sooner.
 const GAP: Duration = Duration::from_millis(20);
-/// If the previous entry had `n` awaited pushes, the next awaited entry follows after `n - 1` times this, up to [`GAP`].
-const GAP_PER_PUSH: Duration = Duration::from_millis(2);
+/// If `n` clients came with the previous entry, the next awaited entry follows after `n - 1` times this, up to [`GAP`].
+const GAP_PER_CLIENT: Duration = Duration::from_millis(2);
 /// The pause between entries that have only connects and disconnects, under sustained load. Each such entry adds this time
 /// to a leaky bucket that drains in real time, and the pause grows once the bucket holds more than [`BURST`].
 const SUSTAINED_GAP: Duration = Duration::from_millis(100);
@@ -51,9 +52,11 @@ impl Urgency {
 pub(super) struct Pace {
     /// The highest urgency among the deltas for the next entry.
     urgency: Urgency,
-    /// How many awaited pushes the next entry has; `last_pushes` is the same for the previous entry.
-    pushes: u32,
-    last_pushes: u32,
+    /// How many pushes of the next entry are awaited, and how many are about connections and their wills.
+    awaited: u32,
+    of_connections: u32,
+    /// About how many clients have connected and waited for the previous entry.
+    last_arrivals: u32,
     /// When the next entry got its first delta.
     begun_at: Option<Instant>,
     /// When the last entry was proposed.
@@ -66,8 +69,9 @@ impl Pace {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             urgency: Urgency::default(),
-            pushes: 0,
-            last_pushes: 0,
+            awaited: 0,
+            of_connections: 0,
+            last_arrivals: 0,
             begun_at: None,
             last_at: None,
             drained_at: now,
@@ -79,7 +83,9 @@ impl Pace {
         self.begun_at.get_or_insert(now);
         let urgency = deltas.iter().map(Urgency::of).max().unwrap_or_default();
         self.urgency = self.urgency.max(urgency);
-        self.pushes += u32::from(urgency == Urgency::Awaited);
+        self.awaited += u32::from(urgency == Urgency::Awaited);
+        let is_route = |delta: &Delta| matches!(delta, Delta::Route { .. });
+        self.of_connections += u32::from(!deltas.iter().all(is_route));
     }
 
     /// When the next entry is due; `None`: at once.
@@ -91,8 +97,8 @@ impl Pace {
     fn spaced_at(&self) -> Option<Instant> {
         let last_at = self.last_at?;
         match self.urgency {
-            Urgency::Awaited if self.last_pushes <= 1 => None,
-            Urgency::Awaited => Some(last_at + GAP.min(GAP_PER_PUSH * (self.last_pushes - 1))),
+            Urgency::Awaited if self.last_arrivals <= 1 => None,
+            Urgency::Awaited => Some(last_at + GAP.min(GAP_PER_CLIENT * (self.last_arrivals - 1))),
             Urgency::Normal => Some(last_at + GAP),
             Urgency::Low => {
                 let level = self.drained_at.saturating_duration_since(last_at);
@@ -107,7 +113,8 @@ impl Pace {
             // clamped, because a full entry is proposed before it is due and must not delay later entries
             self.drained_at = self.drained_at.clamp(now, now + BURST) + SUSTAINED_GAP;
         }
-        self.last_pushes = std::mem::take(&mut self.pushes);
+        self.last_arrivals = self.awaited.min(self.of_connections);
+        (self.awaited, self.of_connections) = (0, 0);
         (self.begun_at, self.last_at) = (None, Some(now));
     }
 }
@@ -141,12 +148,23 @@ mod tests {
     }
 
     #[test]
-    fn routes_wait_only_where_several_came_at_once() {
+    fn routes_wait_only_where_several_clients_came_at_once() {
         let mut now = Instant::now();
         let mut pace = Pace::new(now);
-        let waits =
-            [1, 1, 4, 500, 1, 1].map(|pushes| propose(&mut pace, &mut now, &route(), pushes));
-        assert_eq!(waits, [0, 0, 0, 6, 20, 0]);
+        let entries = [
+            (0, 500),
+            (1, 500),
+            (500, 1),
+            (4, 4),
+            (500, 500),
+            (0, 1),
+            (0, 1),
+        ];
+        let waits = entries.map(|(connections, routes)| {
+            (0..connections).for_each(|_| pace.add(&[disconnected()], now));
+            propose(&mut pace, &mut now, &route(), routes)
+        });
+        assert_eq!(waits, [0, 0, 0, 0, 6, 20, 0]);
     }
 
     #[test]
