@@ -34,8 +34,10 @@ pub struct Batch {
     pub names: String,
     /// Properties and small payloads of the items.
     pub text: Vec<u8>,
-    /// The batch's cumulative ack must wake the sender, for example because a publisher waits for it.
+    /// The batch's cumulative ack must wake the sender, for example because a SUBACK waits for it.
     pub is_awaited: bool,
+    /// Between shards: only an ack that says the batch is durable, or that refuses an item, must wake the sender.
+    pub is_commit_awaited: bool,
 }
 
 /// One numbered item of a stream.
@@ -243,6 +245,7 @@ impl Batch {
             names: String::new(),
             text: Vec::new(),
             is_awaited: false,
+            is_commit_awaited: false,
         }
     }
 
@@ -251,7 +254,7 @@ impl Batch {
         self.items.clear();
         self.names.clear();
         self.text.clear();
-        self.is_awaited = false;
+        (self.is_awaited, self.is_commit_awaited) = (false, false);
     }
 
     /// The size of `names` and `text`. Items and large payloads are not counted.

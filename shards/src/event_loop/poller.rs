@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The shard's epoll set: its mailbox, its timer descriptor, its listeners and its clients' sockets.
+//! The shard's epoll set: its mailboxes, its listeners and its clients' sockets.
 //!
 //! Listeners are level-triggered, and leave the set while they are paused. Everything else is edge-triggered.
 
@@ -9,13 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_port::ConnectionKey;
+use corqtt_port::kernel::boottime_ns;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::net::SocketFlags;
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
-};
+use rustix::time::Timespec;
 
 use crate::event_loop::wheel::TICK_MS;
 use crate::socket::listener::Peer;
@@ -28,15 +26,14 @@ const ACCEPTS_MAX: usize = 64;
 const ACCEPT_PAUSE_MS: u64 = 100;
 const _: () = assert!(TICK_MS <= ACCEPT_PAUSE_MS);
 const KEY_INBOX: u64 = u64::MAX;
-const KEY_TIMER: u64 = u64::MAX - 1;
-const KEY_PAGES: u64 = u64::MAX - 2;
-const KEY_PROBES: u64 = u64::MAX - 3;
+const KEY_PAGES: u64 = u64::MAX - 1;
+const KEY_PROBES: u64 = u64::MAX - 2;
 const KEY_LISTENER: u64 = u64::MAX - 1024;
 
 /// The source of an epoll event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ready {
-    /// The mailbox or the timer. Every turn looks at both anyway.
+    /// The mailbox, at which every turn looks anyway.
     Wakeup,
     /// The mailbox for pages of stored queues.
     Pages,
@@ -80,11 +77,8 @@ struct Listening {
 pub(crate) struct Poller {
     epoll: OwnedFd,
     events: Vec<epoll::Event>,
-    timer: OwnedFd,
-    /// When the kernel's timer fires (monotonic ms), `u64::MAX`: not set.
-    timer_ms: u64,
-    /// The driver was told to wait for an event or the timer.
-    is_waiting: bool,
+    /// When the wait that the driver was told to make ends (monotonic ms), `u64::MAX`: never. `None`: it is not to wait.
+    wait_ends_ms: Option<u64>,
     listeners: Vec<Listening>,
     /// Calls of accept(2) that this turn may still make, successful or not.
     accepts_left: usize,
@@ -93,21 +87,14 @@ pub(crate) struct Poller {
 impl Poller {
     pub(crate) fn new(inbox: Option<BorrowedFd<'_>>) -> rustix::io::Result<Self> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let timer = timerfd_create(
-            TimerfdClockId::Boottime,
-            TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
-        )?;
         let flags = EventFlags::IN | EventFlags::ET;
         if let Some(fd) = inbox {
             epoll::add(&epoll, fd, EventData::new_u64(KEY_INBOX), flags)?;
         }
-        epoll::add(&epoll, &timer, EventData::new_u64(KEY_TIMER), flags)?;
         Ok(Self {
             epoll,
             events: Vec::with_capacity(EVENTS_MAX),
-            timer,
-            timer_ms: u64::MAX,
-            is_waiting: false,
+            wait_ends_ms: None,
             listeners: Vec::new(),
             accepts_left: 0,
         })
@@ -134,31 +121,22 @@ impl Poller {
         self.epoll.as_fd()
     }
 
-    /// Makes the kernel's timer fire by `at_ms`.
-    pub(crate) fn wake_by(&mut self, at_ms: u64, now_ms: u64) {
-        // an earlier setting stays: one needless wake-up is cheaper than setting the timer each time
-        if at_ms < self.timer_ms || self.timer_ms <= now_ms {
-            let spec = Itimerspec {
-                it_interval: Timespec::default(),
-                it_value: Timespec {
-                    tv_sec: (at_ms / 1000) as i64,
-                    tv_nsec: ((at_ms % 1000) * 1_000_000) as i64,
-                },
-            };
-            // fails only for a malformed time
-            if timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &spec).is_ok() {
-                self.timer_ms = at_ms;
-            }
-        }
+    /// Sets when the next wait ends at the latest. The deadline is that wait's timeout, not a timer, which would still wake
+    /// the shard after an event has made the deadline needless.
+    pub(crate) const fn set_wait(&mut self, ends_ms: Option<u64>) {
+        self.wait_ends_ms = ends_ms;
     }
 
-    pub(crate) const fn set_waiting(&mut self, is_waiting: bool) {
-        self.is_waiting = is_waiting;
+    pub(crate) fn deadline_ms(&self) -> Option<u64> {
+        self.wait_ends_ms.filter(|ends_ms| *ends_ms < u64::MAX)
     }
 
-    /// Fetches events, and waits for one at most `wait` (`None`: as long as it takes).
+    /// Fetches events, and waits for one until the deadline, and at most `wait` (`None`: as long as it takes).
     pub(crate) fn poll(&mut self, wait: Option<Duration>) -> rustix::io::Result<()> {
         self.events.clear();
+        let left =
+            |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(boottime_ns() / 1_000_000));
+        let wait = self.deadline_ms().map(left).into_iter().chain(wait).min();
         // a timeout too large for `Timespec` becomes no timeout
         let timeout = wait.and_then(|wait| Timespec::try_from(wait).ok());
         let room = rustix::buffer::spare_capacity(&mut self.events);
@@ -173,28 +151,20 @@ impl Poller {
         self.events.len()
     }
 
-    /// Begins a turn, and returns when it was due (monotonic ms): at the kernel's timer if the shard has waited, otherwise
+    /// Begins a turn, and returns when it was due (monotonic ms): at the deadline if the shard has waited, otherwise
     /// at `last_ms`, the start of the previous turn.
-    pub(crate) const fn begin_turn(&mut self, last_ms: u64) -> u64 {
+    pub(crate) fn begin_turn(&mut self, last_ms: u64) -> u64 {
         self.accepts_left = ACCEPTS_MAX;
-        if self.is_waiting {
-            self.timer_ms
-        } else {
-            last_ms
-        }
+        self.wait_ends_ms.unwrap_or(last_ms)
     }
 
     #[inline]
-    pub(crate) fn take_event(&mut self, index: usize) -> (Ready, EventFlags) {
+    pub(crate) fn event(&self, index: usize) -> (Ready, EventFlags) {
         let event = self.events[index];
         let ready = match event.data.u64() {
             KEY_INBOX => Ready::Wakeup,
             KEY_PAGES => Ready::Pages,
             KEY_PROBES => Ready::Probes,
-            KEY_TIMER => {
-                self.timer_ms = u64::MAX;
-                Ready::Wakeup
-            }
             key if key >= KEY_LISTENER => Ready::Listener((key - KEY_LISTENER) as usize),
             key => Ready::Connection(ConnectionKey {
                 slot: key as u32,
@@ -331,12 +301,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_timer_wakes_a_poller_that_waits() {
+    fn a_wait_ends_at_its_deadline_and_leaves_no_event() {
         let mut poller = Poller::new(None).expect("descriptors");
-        // a deadline in the past
-        poller.wake_by(1, 0);
-        poller.poll(None).expect("an event");
-        assert_eq!(poller.event_count(), 1);
-        assert_eq!(poller.take_event(0).0, Ready::Wakeup);
+        poller.set_wait(Some(1));
+        poller.poll(None).expect("a timeout");
+        assert_eq!((poller.event_count(), poller.begin_turn(0)), (0, 1));
     }
 }

@@ -24,6 +24,8 @@ use crate::net::reason::{Close, Why};
 /// How old the last reading of the thread's CPU clock may be when a turn begins (ns). A turn that takes longer than this is
 /// charged the CPU time since that reading, up to its own duration.
 const CPU_SLACK_NS: u64 = 250_000;
+/// The CPU time that a wait between two turns is taken to cost, however long it lasts.
+const WAIT_CPU_NS: u64 = 25_000;
 /// The metric label for a connection that the broker ended without an MQTT reason code.
 const BY_BROKER: &str = "broker";
 /// The metric label for a connection that the client ended, or on which it did not speak MQTT.
@@ -345,16 +347,18 @@ impl Metrics {
 /// How long turns take.
 ///
 /// A turn that was short on the wall clock is counted with that time as its CPU time. Only a longer turn is measured, from
-/// the last reading of the CPU clock, which was at most 250 µs before it began. The histogram thus never understates a turn,
-/// and overstates one by at most 250 µs.
+/// the last reading of the CPU clock, which was at most 250 µs of turns and waits before it began. The histogram thus never
+/// understates a turn, and overstates one by about 250 µs at most.
 #[derive(Debug, Default)]
 struct Turns {
     cpu: Histogram,
     wall: Histogram,
     /// When the turn under way began.
     began_ns: u64,
-    /// When the CPU clock was last read. `cpu_ns` is what it said.
-    looked_ns: u64,
+    /// When the last turn ended.
+    ended_ns: u64,
+    /// The most CPU time that the thread has used since it read `cpu_ns` from the CPU clock.
+    unread_ns: u64,
     cpu_ns: u64,
 }
 
@@ -363,9 +367,9 @@ impl Turns {
     #[inline]
     fn begin(&mut self, now_ns: u64, cpu_clock: impl FnOnce() -> u64) {
         self.began_ns = now_ns;
-        if now_ns.saturating_sub(self.looked_ns) > CPU_SLACK_NS {
-            self.looked_ns = now_ns;
-            self.cpu_ns = cpu_clock();
+        self.unread_ns += now_ns.saturating_sub(self.ended_ns).min(WAIT_CPU_NS);
+        if self.unread_ns > CPU_SLACK_NS || self.ended_ns == 0 {
+            (self.cpu_ns, self.unread_ns) = (cpu_clock(), 0);
         }
     }
 
@@ -376,12 +380,13 @@ impl Turns {
         if busy {
             self.wall.record(wall_ns);
         }
+        self.ended_ns = now_ns;
         let cpu_ns = if wall_ns <= CPU_SLACK_NS {
+            self.unread_ns += wall_ns;
             wall_ns
         } else {
             let before = self.cpu_ns;
-            self.looked_ns = now_ns;
-            self.cpu_ns = cpu_clock();
+            (self.cpu_ns, self.unread_ns) = (cpu_clock(), 0);
             self.cpu_ns.saturating_sub(before).min(wall_ns)
         };
         self.cpu.record(cpu_ns);
@@ -490,10 +495,12 @@ mod tests {
         turns.begin(10 * MS + 240 * US, unread);
         turns.end(11 * MS, true, || 500 * US);
         assert_eq!(turns.cpu.max_ns(), 500 * US);
-        // the next turn begins with a reading of its own
-        turns.begin(12 * MS, || 900 * US);
-        turns.end(13 * MS, true, || 1200 * US);
-        assert_eq!(turns.cpu.sum_ns(), 200 * US + 500 * US + 300 * US);
+        // a pause alone needs no new reading, but the short turns add up to one
+        turns.begin(12 * MS, unread);
+        turns.end(12 * MS + 220 * US, true, unread);
+        turns.begin(13 * MS, || 900 * US);
+        turns.end(14 * MS, true, || 1200 * US);
+        assert_eq!(turns.cpu.sum_ns(), (200 + 500 + 220 + 300) * US);
     }
 
     #[test]

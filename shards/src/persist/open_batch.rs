@@ -2,8 +2,9 @@
 //! The batch that collects operations for the next commit.
 //!
 //! A QoS 1 message that its subscriber acknowledges while the batch is open is taken out again, and never written.
-//! [`CommitDelay`] holds a batch for that purpose. Any operation other than such a message or an acknowledgement ends the
-//! hold. So does a message for a slow client, and any wait for the commit that subscribers' acknowledgements cannot end.
+//! [`CommitDelay`] holds a batch for that purpose. Any operation other than such a message, an acknowledgement or a
+//! client's time of leaving ends the hold. So does a message for a slow client, and any wait for the commit that subscribers'
+//! acknowledgements cannot end.
 //! In a cluster, [`GroupCommit`] may keep the messages for slow clients a little longer.
 
 use std::sync::Arc;
@@ -164,6 +165,11 @@ impl OpenBatch {
     pub(crate) fn push(&mut self, op: Op) {
         self.ops.push(op);
         self.flush_soon();
+    }
+
+    /// Adds an operation that nobody waits for. Like an acknowledgement, it leaves with the next commit, or when it is due.
+    pub(crate) fn push_unawaited(&mut self, op: Op) {
+        self.ops.push(op);
     }
 
     pub(crate) fn push_queue_op(&mut self, op: QueueOp) {

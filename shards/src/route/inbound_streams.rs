@@ -182,6 +182,11 @@ impl InboundStreams {
         self.stream(from).refused.push(item);
     }
 
+    /// Whether the next ack to a shard reports a refusal.
+    pub(crate) fn has_refusals(&self, from: ShardId) -> bool {
+        !self.streams[usize::from(from.0)].refused.is_empty()
+    }
+
     /// Makes a peer's item wait for one more [`InboundStreams::confirm`] before it is durable.
     pub(crate) fn expect(&mut self, from: ShardId, item: u64) {
         let pending = &mut self.stream(from).pending;

@@ -304,8 +304,12 @@ impl Stream {
         if self.is_to_node && self.is_due() {
             self.flush_early();
         }
+        let is_to_node = self.is_to_node;
         let batch = self.batch(me);
-        batch.is_awaited |= is_awaited;
+        if is_awaited {
+            batch.is_commit_awaited = true;
+            batch.is_awaited |= is_to_node;
+        }
         let publish = Publish {
             id: name.map(|(id, _)| id),
             is_owed: name.is_some_and(|(_, is_owed)| is_owed),

@@ -4,6 +4,7 @@
 use corqtt_port::claims::{FromCluster, ToCluster, Verdict};
 
 use super::client::text;
+use super::commits::Recording;
 use super::*;
 
 /// Connects a client whose retained will has its client id as the topic, and answers its claim with `verdict`. The will of a
@@ -26,6 +27,11 @@ fn answered(broker: &Broker, sent: &Receiver<ToCluster>, id: &str, verdict: Verd
     let mut client = Client::open(broker.address);
     let will = [text(id), text("gone")].concat();
     client.send(&connect_bytes(4, id, 0x26, &will));
+    answer(broker, sent, verdict);
+    client
+}
+
+fn answer(broker: &Broker, sent: &Receiver<ToCluster>, verdict: Verdict) {
     let claim = first_sent(sent, |sent| match sent {
         ToCluster::Claim(claim) | ToCluster::ClaimWithWill(claim) => Some(claim),
         _ => None,
@@ -35,7 +41,6 @@ fn answered(broker: &Broker, sent: &Receiver<ToCluster>, id: &str, verdict: Verd
         client_id: claim.client_id,
         verdict,
     }));
-    client
 }
 
 /// The answer to the next [`ToCluster::AwaitWill`].
@@ -128,4 +133,27 @@ fn only_a_node_without_its_cluster_refuses_a_claim_with_connack() {
     assert_eq!(client.packet(), (0x20, vec![0, 3]));
     client.expect_end();
     broker.drain(());
+}
+
+#[test]
+fn a_clean_session_does_not_wait_for_the_commits_of_other_clients() {
+    let (store, (claims, sent)) = (Recording::default(), mailbox::blocking());
+    store.hold(true);
+    let equip = |ports: &mut Ports| {
+        (ports.store, ports.claims) = (Box::new(store.clone()), Some(claims.clone()));
+    };
+    let broker = Broker::on(setup(1, Runtime::Epoll, false), |_| {}, equip);
+    let connect = |id, number, clean_start| {
+        let mut client = Client::open(broker.address);
+        client.send(&connect_bytes(4, id, u8::from(clean_start) << 1, &[]));
+        let granted = Verdict::Granted {
+            number,
+            clean_start,
+        };
+        answer(&broker, &sent, granted);
+        client
+    };
+    let _waiting = connect("persistent", 1, false);
+    store.await_that(|batches| !batches.is_empty());
+    assert_eq!(connect("clean", 2, true).packet(), (0x20, vec![0, 0]));
 }

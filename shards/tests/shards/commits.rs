@@ -922,6 +922,44 @@ fn a_message_whose_client_acknowledges_soon_never_reaches_the_store() {
 }
 
 #[test]
+fn a_publishers_shard_sleeps_until_its_message_is_safe() {
+    Frozen::run(2, |broker| {
+        let mut reader = broker.subscriber(&on_shard(1, "reader"), "t", 9);
+        let mut publisher = broker.client(&on_shard(0, "p"));
+        broker.send_to_shard(0, &mut publisher, &publish_bytes(0x32, "t", 7, b"x"));
+        assert!(!broker.wakes(0, 1));
+        let puback = puback_for_next(&mut reader);
+        reader.send(&puback);
+        let deadline = Instant::now() + DEADLINE;
+        while !broker.wakes(0, 1) {
+            assert!(Instant::now() < deadline, "the reader's PUBACK wakes it");
+        }
+        broker.advance(Duration::ZERO);
+        assert_eq!(publisher.packet(), (0x40, vec![0, 7]));
+    });
+}
+
+#[test]
+fn the_time_of_leaving_joins_the_next_commit_or_is_written_when_it_is_due() {
+    Frozen::run(1, |broker| {
+        let lefts = |broker: &Frozen| -> Vec<usize> {
+            let is_left = |op: &&Op| matches!(op, Op::Left { .. });
+            let batches = broker.store.batches();
+            let counts = batches.iter().map(|ops| ops.iter().filter(is_left).count());
+            counts.collect()
+        };
+        let mut first = broker.subscriber("first", "t", 9);
+        broker.send(&mut first, &[0xE0, 0]);
+        assert_eq!(lefts(broker), [0, 0]);
+        let mut second = broker.subscriber("second", "t", 9);
+        broker.send(&mut second, &[0xE0, 0]);
+        assert_eq!(lefts(broker), [0, 0, 1, 0]);
+        broker.advance(ACKS_HOLD);
+        assert_eq!(lefts(broker), [0, 0, 1, 0, 1]);
+    });
+}
+
+#[test]
 fn an_acknowledgement_is_written_without_the_messages_in_flight() {
     Frozen::run(1, |broker| {
         let mut here = broker.subscriber("here", "t", 9);

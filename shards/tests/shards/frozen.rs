@@ -154,6 +154,18 @@ impl Frozen {
         }
     }
 
+    /// Whether a turn of the shard `waker` wakes the shard `sleeper`.
+    pub(super) fn wakes(&mut self, sleeper: usize, waker: usize) -> bool {
+        while !self.shards[sleeper].arm() {
+            self.shards[sleeper].poll_and_turn();
+        }
+        // takes the events of earlier turns
+        self.shards[sleeper].poll(Duration::ZERO);
+        self.shards[waker].poll_and_turn();
+        self.shards[sleeper].poll(Duration::ZERO);
+        self.shards[sleeper].has_events()
+    }
+
     /// Hands an operator's message to one shard, which alone takes turns. `None`: the shard has not answered.
     pub(super) fn publish_at(&mut self, shard: usize, message: &Arc<Message>) -> Option<Outcome> {
         let mut answer = self.shards[shard].send(|to| Probe::PublishMessage(message.clone(), to));

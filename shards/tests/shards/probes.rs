@@ -93,6 +93,10 @@ impl SteppedShard {
         polled.expect("the epoll descriptor");
     }
 
+    pub(super) const fn has_events(&self) -> bool {
+        self.shard.has_events()
+    }
+
     /// One turn, with the events of the last [`Self::poll`].
     pub(super) fn turn(&mut self) {
         self.shard.turn(&mut self.probes);

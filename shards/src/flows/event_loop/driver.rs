@@ -23,9 +23,9 @@ const RING_DEPTH: usize = 128;
 /// Measured with pages of 4 KiB: eight executors start with 2,048 KiB of locked memory, and not with 1,536.
 const LOCKED_KIB_PER_SHARD: u64 = 256;
 const NO_WAIT: Duration = Duration::ZERO;
-/// A wait begins in `epoll_wait`, and only after this time in the executor. Parking and waking the executor costs as much
-/// CPU as ten such waits, which a fleet that sends now and then would pay for each message. A cluster's shard has a turn
-/// every second, and so saves the wake-ups of [`TICK`].
+/// A wait begins in `epoll_wait`, and goes on in the executor only after this time, and if the shard has no deadline. Parking
+/// and waking the executor costs as much CPU as ten such waits, which a fleet that sends now and then would pay for each
+/// message.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 /// An idle executor wakes up at least this often, in case it has parked although the shard's task is runnable.
 const TICK: Duration = Duration::from_millis(250);
@@ -232,7 +232,7 @@ fn run_glommio(new: impl FnOnce() -> Built, cpu: Option<usize>, ready: &Ready) {
             shard
                 .poll_kernel(Some(if wait { FIRST_WAIT } else { NO_WAIT }))
                 .expect("the shard's own epoll descriptor is open");
-            if wait && !shard.has_events() {
+            if wait && !shard.has_events() && shard.poller.deadline_ms().is_none() {
                 epoll
                     .readable()
                     .await

@@ -110,6 +110,7 @@ impl Shard {
                 if !self.lifecycle.has_closed_all() && !self.delivers() {
                     self.close_drained_connections();
                 }
+                self.persistence.batch_mut().end_hold();
                 self.connections.count() == 0
                     && self.lifecycle.has_closed_all()
                     && (step == DrainStep::Disconnect

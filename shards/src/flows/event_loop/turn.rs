@@ -11,7 +11,7 @@ use crate::flows::observe::probing::Probes;
 use crate::shard::Shard;
 
 impl Shard {
-    /// The one descriptor to wait for: readable when [`Shard::poll_kernel`] would find something.
+    /// The descriptor that is readable when [`Shard::poll_kernel`] would find an event. It knows of no deadline.
     #[must_use]
     pub fn epoll_fd(&self) -> BorrowedFd<'_> {
         self.poller.fd()
@@ -25,6 +25,7 @@ impl Shard {
 
     /// Prepares for waiting. Returns false if there is work already, so that the driver takes a turn at once.
     pub fn arm(&mut self) -> bool {
+        let mut deadline_ms = u64::MAX;
         let waits = !self.has_work() && {
             let deadlines = [
                 self.timers.next_ms(),
@@ -41,11 +42,11 @@ impl Shard {
             if let Some(at_ms) = deadlines.into_iter().flatten().min()
                 && self.lifecycle.is_open()
             {
-                self.poller.wake_by(at_ms, self.now.mono_ms);
+                deadline_ms = at_ms;
             }
             self.inbox.arm()
         };
-        self.poller.set_waiting(waits);
+        self.poller.set_wait(waits.then_some(deadline_ms));
         waits
     }
 
@@ -71,8 +72,8 @@ impl Shard {
             || self.lifecycle.is_finished()
     }
 
-    /// Fetches epoll events, and waits for one at most `wait` (whole milliseconds; `None`: without limit). Call
-    /// [`Shard::arm`] before a wait.
+    /// Fetches epoll events, and waits for one until the shard's next deadline, and at most `wait` (whole milliseconds;
+    /// `None`: without limit). Call [`Shard::arm`] before a wait.
     ///
     /// # Errors
     /// If the epoll descriptor is broken, which ends the process.
@@ -100,7 +101,7 @@ impl Shard {
         self.connections.begin_turn();
         let woken = self.has_events();
         for index in 0..self.poller.event_count() {
-            match self.poller.take_event(index) {
+            match self.poller.event(index) {
                 (Ready::Wakeup, _) => {}
                 (Ready::Pages, _) => self.persistence.pager_mut().fetch(),
                 (Ready::Probes, _) => self.fetch_probes(probes),

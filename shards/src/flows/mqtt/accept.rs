@@ -342,7 +342,7 @@ impl Shard {
             self.drop_session(existing);
         }
         // whether a former session's end is not durable yet, whatever has ended it
-        let mut ended = self.persistence.is_ending(self.sessions.hash(client_id));
+        let ended = self.persistence.is_ending(self.sessions.hash(client_id));
         let existing = if connect.clean_start { None } else { existing };
         // [MQTT-3.2.2-1] [MQTT-3.2.2-2] [MQTT-3.2.2-3] [MQTT5-3.2.2-2] [MQTT5-3.2.2-3]
         let session_present = existing.is_some();
@@ -382,8 +382,6 @@ impl Shard {
         let of_session = &mut self.sessions[session];
         // this node stays the holder of a resumed session, even if the session now ends with this connection
         of_session.is_held = claimed && (persistent || of_session.is_held);
-        // claiming the client id may have ended a stored session before this shard got the cluster's answer
-        ended |= claimed && connect.clean_start && self.persistence.lags();
         let state = &self.sessions[session].session;
         let is_stored = self.persistence.has_store() && (persistent || ended || state.is_durable());
         if is_stored {

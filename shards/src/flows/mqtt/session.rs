@@ -67,7 +67,14 @@ impl Shard {
                 self.remove_stored_will(session);
             }
             let at_ms = self.now.wall_ms;
-            self.persistence.push(Op::Left { client_id, at_ms });
+            // messages in the batch may be waiting for this client's acknowledgements
+            let state = &self.sessions[session].session;
+            let is_due = state.inflight_len() + state.queue_len() > 0;
+            let batch = self.persistence.batch_mut();
+            batch.push_unawaited(Op::Left { client_id, at_ms });
+            if is_due {
+                batch.end_hold();
+            }
         }
         let will = closed.will.map(|will| (will, self.will_owner(session)));
         self.access.disconnect(session);

@@ -120,6 +120,7 @@ impl Shard {
         let first = batch.first;
         let upto = first + batch.items.len() as u64 - 1;
         let is_awaited = batch.is_awaited || self.lifecycle.is_draining();
+        let is_commit_awaited = batch.is_commit_awaited;
         if has_new_interest {
             // messages that were matched without the new interest must leave before the ack that confirms the interest
             self.outbound.flush();
@@ -146,7 +147,10 @@ impl Shard {
             let is_durable =
                 !self.persistence.has_store() || self.persistence.may_ack(from, upto, writes);
             let durable = if is_durable { upto } else { 0 };
-            self.inbound.ack(from, upto, durable, is_awaited);
+            // a batch that is not durable yet gets a second ack, which wakes its sender
+            let ends_wait = is_commit_awaited && (is_durable || self.inbound.has_refusals(from));
+            self.inbound
+                .ack(from, upto, durable, is_awaited || ends_wait);
         }
         true
     }
