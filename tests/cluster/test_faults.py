@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from cluster.faults import follower
+from cluster.faults import follower, leader
 from cluster.links import drop_port
 from cluster.sessions import HASTY, is_logged, namespaces, throughout
 from cluster.tally import LEASE_SECONDS
@@ -135,6 +135,25 @@ def test_a_node_may_start_without_its_cluster(tmp_path):
     opened_as(cluster.nodes[2], V5, name)
     assert early.expect(DISCONNECT).reason == 0x8E
     cluster.stop()
+
+
+@pytest.mark.full
+def test_a_leader_that_loses_its_majority_answers_every_connect(tmp_path):
+    with running(tmp_path) as cluster:
+        cluster.await_copies()
+        node = cluster.nodes[leader(cluster)]
+        leaving, _ = opened_as(node, V5, **persistent(V5))
+        for other in set(cluster.nodes) - {node}:
+            other.kill()
+        # its departure makes a commit that no copy of the store confirms
+        leaving.close()
+        # the first claim is in flight, so the second one stays queued
+        claiming = [Wire(node, V5) for _ in range(2)]
+        for wire in claiming:
+            wire.send(connect(V5, unique("c"), **persistent(V5)))
+            opened(node).expect_alive()
+        assert [wire.expect(CONNACK).reason for wire in claiming] == [0x88, 0x88]
+        opened(node).expect_alive()
 
 
 @pytest.mark.parametrize("port, loss", [("bind-port", "notify leave"), ("peer-port", "link to a peer is down")])

@@ -130,7 +130,10 @@ impl Member {
             Err(unsent @ (BatchError::Overloaded | BatchError::NoLeader)) => {
                 lock(&self.clients).answered(proposer.me(), &claim, None);
                 return match unsent {
-                    BatchError::Overloaded => self.answer(asked, claims::Verdict::Behind),
+                    // a leader that has lost its majority still counts as reachable
+                    BatchError::Overloaded if self.may_elect() => {
+                        self.answer(asked, claims::Verdict::Behind)
+                    }
                     _ => self.await_election(asked).await,
                 };
             }
