@@ -24,7 +24,7 @@ use super::strangers::Door;
 use crate::carrier::Carrier;
 use crate::entry::{Entry, NodeId};
 use crate::machine::Machine;
-use crate::raft::network;
+use crate::raft::{network, wire};
 
 /// How many requests and streams of one link are served concurrently; the next one waits. The limit is high because
 /// hand-overs and the shards' streams may wait for Raft, and so must leave room for Raft's requests.
@@ -180,13 +180,11 @@ impl Answering {
                 let name: CompactString = network::read(rest).ok()?;
                 let joined = Entry::Joined { node: from, name };
                 let answer = shared.raft.propose(&joined, JOIN_MAX).await;
-                Some(network::written(&answer))
+                Some(wire::written(&answer))
             }
             REPLACE => {
                 let name: CompactString = network::read(rest).ok()?;
-                Some(network::written(
-                    &shared.remove_namesake(from, &name).await?,
-                ))
+                Some(wire::written(&shared.remove_namesake(from, &name).await?))
             }
             APPLIED => {
                 let index: u64 = network::read(rest).ok()?;
@@ -194,7 +192,7 @@ impl Answering {
                 timeout(JOIN_MAX, shared.await_shards(index)).await.ok()?;
                 // the messages sent so far may have been matched without the routes at `index`, so the peer waits for them
                 // too
-                Some(network::written(&self.carrier.sent(from)))
+                Some(wire::written(&self.carrier.sent(from)))
             }
             MEMBER => {
                 // catch up with the leader first, so that the answer is current
@@ -204,7 +202,7 @@ impl Answering {
                 let is_member = voters.contains(&from)
                     || learners.contains(&from)
                     || shared.raft.look(|tables| tables.node(from).is_some());
-                Some(network::written(&is_member))
+                Some(wire::written(&is_member))
             }
             HAND_OVER => {
                 let hand_overs = shared.hand_overs.get()?.upgrade()?;
@@ -214,28 +212,28 @@ impl Answering {
                 let replication = shared.settings.replication.as_ref()?;
                 replication.answer(question.slice_ref(rest)).await
             }
-            IS_RUNNING => Some(network::written(&!shared.is_shutting_down())),
-            IS_LEAVING => Some(network::written(&shared.is_about_to_leave())),
-            RELEASE => Some(network::written(&shared.release().await)),
-            REFERENCE => Some(network::written(&shared.reference())),
+            IS_RUNNING => Some(wire::written(&!shared.is_shutting_down())),
+            IS_LEAVING => Some(wire::written(&shared.is_about_to_leave())),
+            RELEASE => Some(wire::written(&shared.release().await)),
+            REFERENCE => Some(wire::written(&shared.reference())),
             DRAIN => {
                 let is_drained = network::read(rest).ok()?;
-                Some(network::written(&shared.set_drained(is_drained).await))
+                Some(wire::written(&shared.set_drained(is_drained).await))
             }
             COMPARE => {
                 let sums: Vec<u8> = network::read(rest).ok()?;
-                Some(network::written(&self.carrier.compare(&sums)?))
+                Some(wire::written(&self.carrier.compare(&sums)?))
             }
             COMPARE_HASH => {
                 let answer = comparison::answer_hash(&*self.carrier, network::read(rest).ok()?);
-                Some(network::written(&answer))
+                Some(wire::written(&answer))
             }
             ADMIN => {
                 let Body(request) = network::read(rest).ok()?;
                 let response = shared.admin.requests.call(request).await?;
-                Some(network::written(&Body(response)))
+                Some(wire::written(&Body(response)))
             }
-            STATISTICS => Some(network::written(&shared.statistics.ask().await?)),
+            STATISTICS => Some(wire::written(&shared.statistics.ask().await?)),
             _ => shared.raft.answer(question).await.ok().flatten(),
         }
     }

@@ -16,7 +16,7 @@ use super::dialler::Dialler;
 use super::requests::{IS_RUNNING, TUNNEL};
 use super::shared::Shared;
 use crate::entry::NodeId;
-use crate::raft::{AskError, network};
+use crate::raft::{AskError, network, wire};
 
 /// How long a peer is dialled before the first search for a relay.
 const SEARCH_AFTER: Duration = Duration::from_millis(500);
@@ -119,7 +119,7 @@ impl Shared {
 
     async fn ask_for_tunnel(&self, next: NodeId, target: NodeId) -> Result<Tunnel, AskError> {
         let link = self.direct_link(next).ok_or(AskError::NoLink)?;
-        let body = [network::head(TUNNEL), network::written(&target)].concat();
+        let body = [network::head(TUNNEL), wire::written(&target)].concat();
         let answer = timeout(SILENCE_MAX, link.request_tunnel(&body)).await;
         let answer = answer.map_err(|_| AskError::Silent(SILENCE_MAX))?;
         answer.map_err(AskError::Link)

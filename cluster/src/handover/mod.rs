@@ -55,7 +55,7 @@ use crate::entry::{ClientEntry, Entry, NodeId, Stage};
 use crate::exchange::Exchange;
 use crate::machine::{Answer, Machine, Move};
 use crate::own::{OwnClients, OwnWills};
-use crate::raft::{Agreed, network};
+use crate::raft::{Agreed, network, wire};
 use crate::tick::next_tick;
 
 /// How many sessions a node takes at a time. The same limit applies to each adoption, and to a node that gives its sessions
@@ -255,7 +255,7 @@ impl HandOverService for HandOvers {
     fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>> {
         Box::pin(async move {
             let response = self.answer(peer, network::read(request).ok()?).await;
-            Some(network::written(&response))
+            Some(wire::written(&response))
         })
     }
 

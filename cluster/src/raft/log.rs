@@ -22,9 +22,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 
 use super::log_files::{self, Change, LOG, LogFiles, PURGED, VOTE};
-use super::network::written;
 use super::outcome::StartError;
 use super::synced::{Synced, Unsynced};
+use super::wire::written;
 use super::{Id, LOG_FILE, LogEntry, Types, Vote, indexes};
 
 /// The byte limit for the entries of one request to a follower. The entry that crosses it is the request's last.

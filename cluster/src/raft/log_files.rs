@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::full_disk::with_room;
 use super::journal::{self, Journal};
-use super::network::written;
+use super::wire::written;
 use super::{Id, JOURNAL_FILE, LOG_FILE, Vote};
 
 pub(super) const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");

@@ -27,7 +27,7 @@ use super::incoming_snapshot::IncomingSnapshot;
 use super::state::Snapshot;
 use super::synced::Synced;
 use super::wire::{
-    self, AppendRequest, AppendResponse, Cause, Rejection, SnapshotChunk, SnapshotHead,
+    self, AppendRequest, AppendResponse, Cause, Rejection, SnapshotChunk, SnapshotHead, written,
 };
 use super::{Raft, Types, Vote};
 use crate::entry::NodeId;
@@ -242,10 +242,6 @@ pub(crate) fn split(question: &[u8]) -> Result<(u8, &[u8]), InvalidQuestion> {
 
 pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, InvalidQuestion> {
     postcard::from_bytes(bytes).map_err(|_| InvalidQuestion::Malformed)
-}
-
-pub(crate) fn written(answer: &impl Serialize) -> Vec<u8> {
-    postcard::to_vec(answer).expect("raft's answers are plain values")
 }
 
 /// Takes a leader's entries, and confirms them once they are on disk.

@@ -17,6 +17,7 @@ use super::network::{self, CONFIRM, InvalidQuestion, PROPOSE, Peers};
 use super::outcome::{Agreed, RaftFailure, StartError};
 use super::state::Applied;
 use super::timing::RaftTiming;
+use super::wire;
 use crate::entry::{Entry, NodeId, decode_entry, encode_entry};
 use crate::machine::Machine;
 
@@ -296,11 +297,11 @@ impl RaftNode {
         Ok(match kind {
             PROPOSE => {
                 let Proposal(entry) = network::read(rest)?;
-                Some(network::written(&self.write(entry).await))
+                Some(wire::written(&self.write(entry).await))
             }
             CONFIRM => {
                 let index = self.confirmations.confirm(&*self.consensus).await;
-                Some(network::written(&index))
+                Some(wire::written(&index))
             }
             _ => self.consensus.answer(kind, rest).await?,
         })

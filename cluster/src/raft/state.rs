@@ -16,7 +16,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::compaction::Compaction;
-use super::wire::SnapshotHead;
+use super::wire::{self, SnapshotHead};
 use super::{Id, LeaderId, Members, Meta, StoredMembers, Types};
 use crate::entry::{NodeId, decode_entry};
 use crate::machine::{Machine, Output};
@@ -169,7 +169,7 @@ impl Files {
         let path = self.path();
         let mut head = SnapshotHead::from(meta.clone());
         head.id = id_with_checksum(&head, bytes);
-        let head = encoded(&head);
+        let head = wire::written(&head);
         let replace = || {
             atomic_file::replace(
                 &path,
@@ -185,13 +185,9 @@ impl Files {
     }
 }
 
-fn encoded(head: &SnapshotHead) -> Vec<u8> {
-    postcard::to_vec(head).expect("a head is a plain value")
-}
-
 /// The checksum of the file lies in the snapshot's id, which any release takes for text.
 fn id_with_checksum(head: &SnapshotHead, bytes: &[u8]) -> String {
-    let checksum = xxh3_64_with_seed(bytes, xxh3_64(&encoded(head)));
+    let checksum = xxh3_64_with_seed(bytes, xxh3_64(&wire::written(head)));
     format!("{}#{checksum:016x}", head.id)
 }
 

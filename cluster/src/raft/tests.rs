@@ -190,7 +190,7 @@ fn a_journal_is_not_replayed_over_what_an_older_release_has_written() -> Result<
     let (begun, newer) = (database.begin_write()?, blank_ent(2, 7, 0));
     begun
         .open_table(log_files::LOG)?
-        .insert(0, &network::written(&newer)[..])?;
+        .insert(0, &wire::written(&newer)[..])?;
     begun.commit()?;
     drop(database);
     let error = verify_files(copy.path()).expect_err("two entries have one index");

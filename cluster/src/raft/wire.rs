@@ -10,6 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Id, LogEntry, Meta, StoredMembers, Types, Vote};
 
+/// The bytes of a value, as nodes exchange it and as Raft's files have it.
+pub(crate) fn written(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_vec(value).expect("raft's values are plain")
+}
+
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct VoteRequest {
     vote: Vote,
@@ -213,7 +218,7 @@ pub(crate) mod tests {
     use serde::de::DeserializeOwned;
 
     use super::*;
-    use crate::raft::network::{read, written};
+    use crate::raft::network::read;
     use crate::raft::{Members, Proposal};
 
     pub(crate) const VOTE_REQUEST: &[u8] = b"\x04\x07\x00\x01\x03\x07\xac\x02";

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::segments::{self, Extent, Found, Located, Segments};
 use crate::machine::ReplicaId;
-use crate::raft::network::written;
+use crate::raft::wire::written;
 use crate::raft::{Id, LeaderId, LogEntry, Members, Meta, Proposal, StoredMembers, Vote};
 
 /// The log's directory in that of its replica.

@@ -13,8 +13,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::ReplicaId;
-use crate::raft::network::written;
-use crate::raft::wire::{AppendRequest, AppendResponse, VoteRequest, VoteResponse};
+use crate::raft::wire::{AppendRequest, AppendResponse, VoteRequest, VoteResponse, written};
 use crate::raft::{Id, LogEntry, Meta, Vote};
 
 /// No replica has this id. A request to it asks a node for the status of the stores that it leads.

@@ -22,7 +22,7 @@ use super::supervisor::{Registry, Supervisor};
 use super::view::{MainRaft, View};
 use super::writer::LogWriter;
 use crate::entry::NodeId;
-use crate::raft::network::written;
+use crate::raft::wire::written;
 
 /// How long another node may take to report on the stores that it leads.
 const REPORT_MAX: Duration = Duration::from_secs(1);

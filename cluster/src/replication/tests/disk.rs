@@ -11,7 +11,8 @@ use bytes::Bytes;
 use corqtt_port::locks::lock;
 use corqtt_port::orphan::OrphanedStore;
 
-use crate::raft::network::{read, written};
+use crate::raft::network::read;
+use crate::raft::wire::written;
 use crate::replication::{
     LocalStores, LogWriter, ReplicaEngine, ReplicaLog, SnapshotPage, SnapshotSource,
 };
