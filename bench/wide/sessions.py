@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Clients that wait for each answer, which in turn waits for a commit of the store or the cluster."""
+
+import json
+import os
+import selectors
+import statistics
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+
+from harness import V311, Deadline
+from harness.broker import Broker
+from harness.wire import Wire, disconnect, opened, publish, subscribe, unsubscribe
+from wide.loads import PAYLOAD
+from wide.rig import Rig, cpu_seconds
+from wide.scenario import Timing, scenario
+
+REQUESTS = 3_000
+SYNCS = 200
+VISITS_PER_SECOND = 100
+# For `corqtt-bench hops`: a commit of a single broker; a follower's entry of the main Raft, and a commit of a store with copies.
+STORED = "s0,d0,s0"
+AGREED_AND_COPIED = (
+    "s0,l0,l1 then l1,d1,l1 l1,l0,d0,l0,l1 l1,l2,d2,l2,l1 then l1,l0 l1,l0,l1 l1,l2,l1 "
+    "then l0,s0,t0,d0,l0 then l0 l0,l1,d1,l1,l0 l0,l2,d2,l2,l0 then l0,t0,s0"
+)
+
+
+def ask_in_turn(clients: Sequence[Wire], request: Callable[[int, int], bytes]) -> list[float]:
+    """Each client keeps one `request(client, round)` in flight. Returns the time to each answer."""
+    rounds, asked_at, waits = [0] * len(clients), [0.0] * len(clients), []
+
+    def ask(number: int) -> None:
+        packet = request(number, rounds[number])
+        rounds[number] += 1
+        asked_at[number] = time.perf_counter()
+        clients[number].send(packet)
+
+    with selectors.DefaultSelector() as selector:
+        for number, client in enumerate(clients):
+            selector.register(client.socket, selectors.EVENT_READ, number)
+            ask(number)
+        while len(waits) < REQUESTS:
+            events, now = selector.select(Deadline("the broker answers").left()), time.perf_counter()
+            assert events, "the broker does not answer"
+            for key, _ in events:
+                clients[key.data].receive()
+                waits.append(now - asked_at[key.data])
+                if rounds[key.data] < REQUESTS // len(clients):
+                    ask(key.data)
+    return waits
+
+
+def sync_seconds(rig: Rig) -> float:
+    """The CPU time of a small append with its sync."""
+    with (rig.folder / "synced").open("wb", buffering=0) as file:
+        file.truncate(1 << 20)
+        began = time.thread_time()
+        for _ in range(SYNCS):
+            file.write(PAYLOAD * 2)
+            os.fdatasync(file.fileno())
+        return (time.thread_time() - began) / SYNCS
+
+
+def per_request(job: str, rig: Rig, broker: Broker, clients: Sequence[Wire], request: Callable[[int, int], bytes]) -> Timing:
+    """mosquitto syncs nothing, so the syncs of corqtt's commits are shown beside it."""
+
+    def commits() -> float:
+        return 0 if rig.is_mosquitto else broker.metric("corqtt_store_commit_seconds_count")
+
+    before, seconds = commits(), cpu_seconds([broker], lambda: ask_in_turn(clients, request))
+    return Timing(job, seconds / REQUESTS, ("the syncs", (commits() - before) * sync_seconds(rig) / REQUESTS))
+
+
+def toggle(client: int, turn: int) -> bytes:
+    name = f"plant/{client}/{turn // 2}"
+    return unsubscribe(V311, 1, name) if turn % 2 else subscribe(V311, 1, (name, 1))
+
+
+@scenario(10, "clients", mosquitto=True)
+def commits(rig: Rig, count: int) -> Iterator[Timing]:
+    broker = rig.broker()
+    clients = [rig.client(broker, f"device-{number}", clean=False) for number in range(count)]
+    yield per_request("CPU: a persistent session subscribes or unsubscribes", rig, broker, clients, toggle)
+    (reader := rig.client(broker, "reader", clean=False)).subscribe("queue", 1)
+    reader.close()
+    packet = publish(V311, "queue", PAYLOAD, qos=1, pid=1)
+    yield per_request("CPU: a message for an offline queue, one in flight each", rig, broker, clients, lambda *_: packet)
+
+
+@scenario(100, "clients")
+def routes(rig: Rig, count: int) -> Iterator[Timing]:
+    def suback(nodes: Sequence[Broker]) -> float:
+        clients = [rig.client(nodes[number % len(nodes)]) for number in range(count)]
+        return statistics.median(ask_in_turn(clients, lambda client, turn: subscribe(V311, 1, (f"plant/{client}/{turn}", 1))))
+
+    yield Timing("SUBACK for new filters, on three nodes", suback(rig.three_nodes()), ("one node", suback([rig.broker()])))
+
+
+def bare_seconds(rig: Rig, paths: str) -> float:
+    """The CPU time of the wake-ups, datagrams and syncs along these paths."""
+    flags = [f"--needed={1 if paths == STORED else 2}", f"--rate={VISITS_PER_SECOND}", "--seconds=1"]
+    command = [os.environ["CORQTT_BENCH"], "hops", str(rig.folder), *paths.split(), *flags]
+    return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)["cpu_us"] / 1e6
+
+
+@scenario(100, "devices")
+def visits(rig: Rig, count: int) -> Iterator[Timing]:
+    def visit_all(nodes: Sequence[Broker]) -> None:
+        began = time.perf_counter()
+        for number in range(count):
+            wire, _ = opened(nodes[number % len(nodes)], V311, f"device-{number}", clean=False)
+            wire.send(disconnect(V311))
+            wire.close()
+            time.sleep(max(0, began + (number + 1) / VISITS_PER_SECOND - time.perf_counter()))
+
+    for where, start, paths in ("one node", lambda: [rig.broker()], STORED), ("three nodes", rig.three_nodes, AGREED_AND_COPIED):
+        visit_all(nodes := start())
+        seconds = cpu_seconds(nodes, lambda nodes=nodes: visit_all(nodes)) / count
+        yield Timing(f"CPU: a persistent client returns and leaves, on {where}", seconds, ("bare", bare_seconds(rig, paths)))
