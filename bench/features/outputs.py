@@ -7,6 +7,7 @@ import contextlib
 import os
 import socket
 import statistics
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
@@ -25,6 +26,8 @@ LARGE_PAYLOAD_BYTES = 1024
 PUBACK_BYTES = 4
 # Keeps a backlog below the 1 GiB of a release before 0.7.0.
 FILLING_WINDOWS_MAX = 1500
+# About what an event of the load takes in a queue.
+ENTRY_BYTES = 100
 # A queue keeps this part of the earlier release's rates, on one node.
 RATIO_MIN = 0.7
 # A receiver that returns is tried again within 5 s.
@@ -123,7 +126,8 @@ class Bed:
 @contextlib.contextmanager
 def bed(asked: argparse.Namespace, program: str, output: Output, payload_bytes: int) -> Iterator[Bed]:
     # an empty variable counts as not set
-    options = {"program": program, "shards": asked.shards or DEFAULT_SHARDS, "env": {"CORQTT_STORAGE_WAY": ""}}
+    env = {"CORQTT_STORAGE_WAY": "", "CORQTT_STORAGE_SYNC": asked.sync}
+    options = {"program": program, "shards": asked.shards or DEFAULT_SHARDS, "env": env}
     with contextlib.ExitStack() as stack:
         if asked.nodes == 1:
             nodes = [SpawnedBroker(conf=yaml.safe_dump(output.settings), level="info", **options)]
@@ -166,6 +170,18 @@ def programs(asked: argparse.Namespace) -> dict[str, str]:
     return {name: program for name, program in (("previous", asked.previous), ("this", binary())) if program}
 
 
+def synced_rate() -> float:
+    """Events per second of a bare loop that appends and syncs what the load has in flight."""
+    window, seconds = os.urandom(CLIENTS * WINDOW * ENTRY_BYTES), []
+    with tempfile.TemporaryFile(buffering=0) as file:
+        for _ in range(100):
+            began = time.monotonic()
+            file.write(window)
+            os.fdatasync(file)
+            seconds.append(time.monotonic() - began)
+    return CLIENTS * WINDOW / statistics.median(seconds)
+
+
 def queue_rates(asked: argparse.Namespace, label: str, new_output: NewOutput) -> Figures:
     """Medians of events per second. With --previous, the two builds take turns, and the ratio is the median of the pairs."""
     runs = {name: [] for name in programs(asked)}
@@ -181,6 +197,7 @@ def queue_rates(asked: argparse.Namespace, label: str, new_output: NewOutput) ->
             ratios = [now.per_second / before.per_second for before, now in zip(*by_build.values(), strict=True)]
             what = f"{label}, {phase}: this build to the previous, from {min(ratios):.2f} to {max(ratios):.2f}"
             yield Figure(what, statistics.median(ratios), ">" if asked.nodes == 1 else None, RATIO_MIN)
+    yield Figure(f"{label}, a bare write and sync of each window: events per second", round(synced_rate()))
     for name, each in runs.items():
         yield Figure(f"{label}, {name} build: dropped events", sum(dropped for _, dropped in each), "=" if name == "this" else None)
 
@@ -204,6 +221,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--previous", type=os.path.abspath, help="another corqtt, which runs in turns with this one")
     parser.add_argument("--nodes", type=int, choices=(1, 3), default=1, help="of queue and memory (1)")
     parser.add_argument("--shards", type=int, help="of queue and memory (the broker's default)")
+    parser.add_argument("--sync", default="always", help="storage-sync of queue and memory; 0.6.0's webhooks never sync (always)")
     parser.add_argument("--seconds", type=float, default=2, help="of each phase of queue (2)")
     parser.add_argument("--gigabytes", type=float, default=2, help="the backlog of memory, on all nodes together (2)")
 
