@@ -128,7 +128,7 @@ def test_a_node_that_lacks_the_sink_of_the_others_is_named(site):
         site.edit(f"site/c0{number}/corqtt.yml", f"sinks: [{{name: archive, topics: ['plant/#'], influxdb: {database}}}]")
     site.follow(DELIVER)
     site.await_problem(r"c03: it lacks sinks\.archive, unlike c01, c02")
-    ask = "curl -fsS --cacert site/ca.pem -H \"Authorization: Bearer $(grep -oP '(?<=token.: .)[^\"]+' .config/corqtt/ctl.json)\""
+    ask = 'curl -fsS --cacert site/ca.pem -H "Authorization: Bearer $(grep -oP \'(?<=token.: .)[^"]+\' .config/corqtt/ctl.json)"'
     for route in ("cluster/stat/history", "system"):
         assert not re.search("the token|[0-9a-f]{24}", site.run(f"{ask} https://10.0.0.3:8080/api/v1/{route}"))
     site.edit("site/cluster.yml", "cluster: {may-differ: [sinks.archive]}")

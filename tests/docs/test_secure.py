@@ -7,8 +7,10 @@ import hmac
 import json
 
 import pytest
+from paho.mqtt.client import MQTTv5
 
 from auth.service import Reply, Service
+from docs.devices import Device
 from docs.examples import Examples, forwarded
 from docs.prerequisites import LOGIN, WITH_SETTINGS, check, log_in, start_postgres, supply
 from harness.redis import Redis
@@ -58,6 +60,12 @@ def test_old_firmware_keeps_its_layout(checkout):
     checkout.run(clients)
     assert "evse/+kind/+id to cp/+id/+kind" in checkout.run(f"{WITH_SETTINGS} --check")
 
+    charger, backend = Device(checkout, port=1884), Device(checkout)
+    charger.subscribe("evse/+/8")
+    backend.subscribe("cp/8/+")
+    charger.publish("evse/state/8")
+    assert (charger.receive().topic, backend.receive().topic) == ("evse/state/8", "cp/8/state")
+
 
 @ACCESS.runs("First example", "Users file")
 def test_a_users_file(checkout):
@@ -75,7 +83,7 @@ def test_a_users_file(checkout):
     assert "(mid: 1): 0, 128" in checkout.run("mosquitto_sub -t 'public/#' -t 'plant/#' -E -d")
 
 
-@ACCESS.runs("Import users")
+@ACCESS.runs("Import users", "The user name as the client id")
 def test_a_fleet_is_imported_and_keeps_its_ids(checkout):
     devices, clients = ACCESS["Import users"]
     checkout.write(*ACCESS["Roles"], "users.yml")
@@ -88,6 +96,27 @@ def test_a_fleet_is_imported_and_keeps_its_ids(checkout):
     assert may_publish(checkout, pump, "plant/pump-1/state")
     assert not may_publish(checkout, pump, "plant/pump-2/state")
 
+    def device(user, **options):
+        return Device(checkout, user, checkout.run(f"password {user}").strip(), **options)
+
+    archive, pump = device("archive"), device("pump-1")
+    archive.subscribe("plant/+/mode")
+    pump.publish("plant/pump-2/mode")
+    pump.publish("plant/pump-1/mode")
+    assert archive.receive().topic == "plant/pump-1/mode"
+    archive.close()
+    pump.close()
+
+    settings, clients = ACCESS["The user name as the client id"]
+    checkout.write(settings, "corqtt.yml")
+    checkout.serve(WITH_SETTINGS)
+    checkout.run(clients)
+    # no role replaces the id of archive, so without the listener it would keep pump-2 out
+    archive = device("archive", client_id="pump-2")
+    archive.subscribe("plant/+/mode")
+    device("pump-2").publish("plant/pump-2/mode")
+    assert archive.receive().topic == "plant/pump-2/mode"
+
 
 @ACCESS.runs("Who published")
 def test_a_subscriber_learns_who_has_published(checkout):
@@ -96,6 +125,12 @@ def test_a_subscriber_learns_who_has_published(checkout):
     checkout.write(settings, "corqtt.yml")
     checkout.serve(WITH_SETTINGS)
     checkout.run(clients)
+
+    # only MQTT 5 has properties; the publisher speaks paho's default, 3.1.1
+    kitchen = Device(checkout, "ann", "change-me", protocol=MQTTv5)
+    kitchen.subscribe("plant/orders/2")
+    Device(checkout, "ann", "change-me", client_id="till-2").publish("plant/orders/2")
+    assert kitchen.receive().properties.UserProperty == [("corqtt-client-id", "till-2"), ("corqtt-username", "ann")]
 
 
 @SOURCES.runs("Redis")
@@ -149,12 +184,31 @@ def signed(claims, secret):
     return (content + b"." + encoded(hmac.digest(secret.encode(), content, "sha256"))).decode()
 
 
-def test_a_token_and_several_sources(checkout):
-    claims, source = SOURCES["JSON Web Tokens"]
+def issue_token(checkout):
+    """Writes the page's jwt.yml and its secret, and returns ann's token."""
+    claims, source, _ = SOURCES["JSON Web Tokens"]
+    checkout.write(source, "jwt.yml")
     secret = checkout.run("openssl rand -hex 32 | tee jwt.secret").strip()
     # the page's token would expire one day
-    token = signed(json.dumps(json.loads(claims.text) | {"exp": 2**32 - 1}), secret)
-    checkout.write(source, "jwt.yml")
+    return signed(json.dumps(json.loads(claims.text) | {"exp": 2**32 - 1}), secret)
+
+
+@SOURCES.runs("JSON Web Tokens")
+def test_devices_send_their_tokens_in_both_ways(checkout):
+    token = issue_token(checkout)
+    checkout.run(f"token={token}; echo 'username-from-token: true' >> jwt.yml")
+    checkout.serve("corqtt --auth-way=username --auth-ds=jwt --auth-path=jwt.yml")
+    checkout.run(SOURCES["JSON Web Tokens"][-1])
+
+    display = Device(checkout, token)
+    display.subscribe("plant/pump")
+    Device(checkout, "unused", token).publish("plant/pump")
+    assert display.receive().topic == "plant/pump"
+    assert token not in checkout.broker.printed()
+
+
+def test_a_token_and_several_sources(checkout):
+    token = issue_token(checkout)
     checkout.write(SOURCES["MySQL and PostgreSQL"][0], "sql.yml")
     checkout.run("echo change-me | corqtt passwd users.yml archive --acl 'plant/#=readwrite'")
     checkout.write(*SOURCES["Several sources"], "corqtt.yml")
