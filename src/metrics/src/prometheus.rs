@@ -185,7 +185,7 @@ const BY_REASON: [(&str, &str, Reasons); 6] = [
 
 #[rustfmt::skip]
 const DURATIONS: [(&str, &str, Durations); 4] = [
-    ("corqtt_turn_cpu_seconds", "CPU time of one pass of the event loop, at most 250 µs too high", |shard| &shard.turn_cpu),
+    ("corqtt_turn_cpu_seconds", "CPU time of one pass of the event loop, up to about 250 µs too high", |shard| &shard.turn_cpu),
     ("corqtt_turn_seconds", "time of one busy pass of the event loop, from waking up to the last write", |shard| &shard.turn_wall),
     ("corqtt_ack_wait_for_shards_seconds", "time that acknowledgements waited for another shard, a sample",
         |shard| &shard.waited_for_shards),
