@@ -126,18 +126,22 @@ def test_a_shared_output_refuses_only_the_tenant_that_fills_it(new_site, output,
     output.verify(site)
 
 
-@pytest.mark.full
-@each(("sink", "webhook"), sizes=[1])
-def test_a_tenant_that_fills_a_shared_output_again_after_a_restart_leaves_room_for_others(new_site, output, size):
+@each(("sink", "webhook", "kafka"))
+def test_a_restart_or_an_adoption_gives_the_tenant_that_has_filled_a_shared_output_no_room(new_site, output, size):
     output.serve_all_tenants()
     site = new_site(size, output, blocks=LITTLE_ROOM)
     for tenant in ("acme", "bolt"):
         put(site.nodes[0], tenant, token=operator().token)
     site.fill(0, tenant="acme")
-    site.restart()
-    site.fill(0, tenant="acme")
-    site.publish(3, tenant="bolt", size=100)
-    site.publish(3, size=100)
+    if site.cluster:
+        site.lose(site.holder(output))
+    else:
+        site.restart()
+    place = site.holder(output)
+    site.until(lambda: not site.offer(1, place, tenant="acme", size=10), "the tenant is refused again")
+    assert max(of["bytes"] / of["limit_bytes"] for of in site.queues(output)) < 0.98
+    site.publish(3, place, tenant="bolt", size=100)
+    site.publish(3, place, size=100)
     output.open(site)
     output.verify(site)
 

@@ -111,6 +111,7 @@ pub(crate) mod outputs {
     pub(crate) mod entries;
     pub(crate) mod meter;
     pub(crate) mod spools;
+    pub(crate) mod tenants;
 }
 
 pub(crate) mod persist {

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The queues of sinks, bridges, declared groups, webhooks, Kafka and dead letters. docs/internals/outputs.md has the design.
 
+pub(crate) mod census;
 mod chunk;
 mod directory;
 mod exporters;

@@ -10,7 +10,7 @@ use corqtt_port::locks::lock;
 use corqtt_session::{QueueFull, SessionKind};
 
 use super::directory::{Directory, Lane, Layout, Size, Spool};
-use super::pressure::{Fill, Level, Pressure, TenantBytes, UNKNOWN};
+use super::pressure::{Fill, Level, Pressure, TenantBytes};
 
 /// Stands for no limit, and leaves room for sums.
 pub(super) const UNLIMITED: u64 = 1 << 56;
@@ -243,6 +243,12 @@ impl Output {
         self.is_stored.load(Relaxed)
     }
 
+    /// Whether it takes the messages of several tenants.
+    #[inline]
+    pub(crate) fn is_shared(&self) -> bool {
+        self.is_shared.load(Relaxed)
+    }
+
     /// The messages and events that had no room, since the start.
     #[must_use]
     pub fn dropped(&self) -> u64 {
@@ -271,7 +277,7 @@ impl Output {
             return Pressure::default();
         }
         let plain = fill.plain_level();
-        if !self.is_shared.load(Relaxed) {
+        if !self.is_shared() {
             return Pressure {
                 plain,
                 tenants: plain,
@@ -296,7 +302,7 @@ impl Output {
         let fill = self.fill(unsent_bytes);
         let own = match tenant {
             _ if !fill.is_near() => Level::Open,
-            _ if !self.is_shared.load(Relaxed) => fill.plain_level(),
+            _ if !self.is_shared() => fill.plain_level(),
             Some(tenant) => fill.tenant_level(lock(&self.tenants).of(tenant)),
             None => fill.level_beside(&lock(&self.tenants)),
         };
@@ -308,14 +314,9 @@ impl Output {
 
     /// Notes that a tenant's message of `bytes` joins the queue.
     pub(crate) fn note_tenant(&self, tenant: &str, bytes: u64) {
-        if self.is_shared.load(Relaxed) && self.fill(0).counts_tenants() {
+        if self.is_shared() && self.fill(0).counts_tenants() {
             lock(&self.tenants).add(tenant, bytes);
         }
-    }
-
-    /// Notes the first `bytes` of a session. If it was restored or has moved here, their tenants are not known.
-    pub(super) fn note_arrival(&self, bytes: u64) {
-        lock(&self.tenants).add(UNKNOWN, bytes);
     }
 
     /// The spools of a lane that are not empty.
@@ -357,7 +358,7 @@ impl Output {
         let total = self
             .bytes
             .fetch_add(after.bytes.wrapping_sub(before.bytes), Relaxed);
-        if after.bytes < before.bytes && self.is_shared.load(Relaxed) {
+        if after.bytes < before.bytes && self.is_shared() {
             let fill = Fill {
                 used: total - (before.bytes - after.bytes),
                 limit: self.bytes_max.load(Relaxed),

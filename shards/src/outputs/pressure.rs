@@ -13,8 +13,6 @@ const LITTLE_PART: u64 = 400;
 const BEYOND_PART: u64 = 4;
 /// The tenants' bytes are counted only while the queue has more than this part of its limit.
 const COUNTED_PART: u64 = 64;
-/// Stands for the tenant of what was restored or has moved here. No namespace is empty.
-pub(super) const UNKNOWN: &str = "";
 
 /// What an output still takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,7 +100,7 @@ impl Fill {
 
     /// For the clients without a tenant. Where tenants have more of the bytes, those clients count as one more tenant.
     pub(super) fn level_beside(self, tenants: &TenantBytes) -> Level {
-        let own = (self.used).saturating_sub(tenants.total() + tenants.of(UNKNOWN));
+        let own = (self.used).saturating_sub(tenants.total());
         match tenants.total() > own {
             true => self.tenant_level(own),
             false => self.plain_level(),
@@ -155,14 +153,12 @@ impl TenantBytes {
         (self.weights.get(tenant)).map_or(0, |weight| (weight / self.unit) as u64)
     }
 
-    /// Without the bytes of [`UNKNOWN`].
     fn total(&self) -> u64 {
-        ((self.total / self.unit) as u64).saturating_sub(self.of(UNKNOWN))
+        (self.total / self.unit) as u64
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&str, u64)> {
-        let known = self.weights.iter().filter(|(tenant, _)| *tenant != UNKNOWN);
-        known.map(|(tenant, weight)| (tenant.as_str(), (weight / self.unit) as u64))
+        (self.weights.iter()).map(|(tenant, weight)| (tenant.as_str(), (weight / self.unit) as u64))
     }
 }
 
@@ -174,15 +170,6 @@ mod tests {
         let mut tenants = TenantBytes::default();
         tenants.add(tenant, bytes);
         tenants
-    }
-
-    #[test]
-    fn a_restored_queue_counts_against_the_clients_without_a_tenant_only_if_no_tenant_adds_more() {
-        let (used, limit) = (100_000, 100_000);
-        let mut tenants = of(UNKNOWN, 95_000);
-        assert_eq!(Fill { used, limit }.level_beside(&tenants), Level::Full);
-        tenants.add("a/1", 4_900);
-        assert_eq!(Fill { used, limit }.level_beside(&tenants), Level::Tight);
     }
 
     #[test]

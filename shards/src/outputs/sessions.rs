@@ -8,6 +8,7 @@ use corqtt_port::store::Token;
 use corqtt_session::{Limits, Session};
 use foldhash::HashMap;
 
+use super::census::Census;
 use super::chunk::Chunk;
 use super::directory::{Lane, Layout, Size, Spool};
 use super::output::{Output, entry_bytes};
@@ -57,6 +58,9 @@ pub(crate) struct OutputSessions {
     has_waited: bool,
     /// The bytes in spools that stand in for a full store.
     overflow_bytes: u64,
+    /// The sessions that came with a queue whose tenants are not known yet, and the count of one more.
+    uncounted: Vec<SessionSlot>,
+    census: Option<Census>,
     /// For the delivery that is under way.
     limits: Limits,
     /// The version of the node's table that the gates are from.
@@ -72,8 +76,6 @@ struct Member {
     /// The part of `size` that the store counts against `queued-bytes`.
     counted_bytes: u64,
     is_changed: bool,
-    /// Its queue has not been seen with messages yet.
-    is_new: bool,
     spool: Option<SpoolState>,
 }
 
@@ -102,6 +104,8 @@ impl OutputSessions {
             awaiting_claims: Vec::new(),
             has_waited: false,
             overflow_bytes: 0,
+            uncounted: Vec::new(),
+            census: None,
             limits,
             version: 0,
             declared_at: None,
@@ -168,7 +172,6 @@ impl OutputSessions {
             output,
             size: Size::default(),
             counted_bytes: 0,
-            is_new: true,
             is_changed: false,
             spool,
         });
@@ -180,9 +183,35 @@ impl OutputSessions {
         let change = self.resize(session, None, outputs);
         self.all.remove(&session);
         self.open.retain(|_, open| *open != session);
+        self.census.take_if(|census| census.session() == session);
         self.unclaimed
             .retain(|(unclaimed, _)| *unclaimed != session);
+        self.uncounted.retain(|uncounted| *uncounted != session);
         change
+    }
+
+    pub(crate) fn note_uncounted(&mut self, session: SessionSlot) {
+        self.uncounted.push(session);
+    }
+
+    pub(crate) fn pop_uncounted(&mut self) -> Option<SessionSlot> {
+        self.uncounted.pop()
+    }
+
+    /// [`Self::put_census`] or [`Self::finish_census`] must follow.
+    pub(crate) const fn take_census(&mut self) -> Option<Census> {
+        self.census.take()
+    }
+
+    pub(crate) fn put_census(&mut self, census: Census) {
+        self.census = Some(census);
+    }
+
+    pub(crate) fn finish_census(&self, census: &Census) {
+        let member = &self.all[&census.session()];
+        for (tenant, bytes) in census.tenants(member.size.bytes) {
+            member.output.note_tenant(tenant, bytes);
+        }
     }
 
     pub(crate) fn open_spool(&self, target: &Target) -> Option<SessionSlot> {
@@ -295,9 +324,6 @@ impl OutputSessions {
         });
         let before = std::mem::replace(&mut member.size, size);
         outputs.resize(&member.output, before, size);
-        if size.bytes > 0 && std::mem::take(&mut member.is_new) {
-            member.output.note_arrival(size.bytes);
-        }
         if let Some((spool, has_grown)) = listed {
             member
                 .output

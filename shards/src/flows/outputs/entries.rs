@@ -48,6 +48,7 @@ impl Shard {
             self.resolve(&mut released);
         }
         self.measure_outputs();
+        self.continue_census();
     }
 
     pub(crate) fn spool_entries(&mut self) {

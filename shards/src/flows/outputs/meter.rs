@@ -4,11 +4,9 @@
 use corqtt_codec::{MessageRef, TopicFilter, namespace};
 use corqtt_session::SessionKind;
 
-use crate::groups::home::Job;
 use crate::outputs::gates::Gates;
 use crate::outputs::{Level, OutputKind, Room, Terms};
 use crate::shard::Shard;
-use crate::sinks::Stamped;
 use crate::slot::SessionSlot;
 
 impl Shard {
@@ -67,6 +65,18 @@ impl Shard {
             self.outputs.note_change(session);
             return true;
         }
+        let is_attached = self.attach_anew(session);
+        let state = &self.sessions[session].session;
+        // a restored session gets its queue after this
+        if is_attached
+            && (state.queue_len() + state.inflight_len() > 0 || !self.lifecycle.is_open())
+        {
+            self.outputs.note_uncounted(session);
+        }
+        is_attached
+    }
+
+    fn attach_anew(&mut self, session: SessionSlot) -> bool {
         let state = &self.sessions[session].session;
         let name = match state.kind() {
             SessionKind::Client | SessionKind::Local | SessionKind::Delay => None,
@@ -102,15 +112,7 @@ impl Shard {
         if !self.set_output_limits(session) {
             return false;
         }
-        let tenant = match self.sessions[session].session.kind() {
-            SessionKind::Sink => {
-                Stamped::read(message.properties).and_then(|stamp| stamp.namespace())
-            }
-            _ => namespace::split_topic(Job::of_entry(*message, &[]).message.topic.as_str()).0,
-        };
-        if let Some((tenant, output)) = tenant.zip(self.outputs.output_of(session)) {
-            output.note_tenant(tenant, output.weight(message.size()));
-        }
+        self.note_tenants(session, message);
         true
     }
 

@@ -82,6 +82,7 @@ impl Shard {
         }
         let session = self.spool_for(output, lane, Intake::Appended);
         for (number, message) in messages {
+            self.note_tenants(session, &message.as_ref());
             // borrowed, so that the copy counts against `memory-max`
             let payload = Payload::borrowed(&message.payload);
             self.append(
