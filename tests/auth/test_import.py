@@ -36,7 +36,7 @@ def test_limits_and_the_log(migration):
                 {"kind": "tcp", "address": "[::1]:1883", "max-connections": 7},
                 {"kind": "ws", "address": "0.0.0.0:8080"},
             ],
-            "limits": {"queue-messages": 50, "queue-bytes": 9000, "queue-full": "drop-new", "memory-max": 99000000},
+            "limits": {"queue-messages": 50, "queue-bytes": 9000, "memory-max": 99000000},
             "options": {
                 "mosquitto-sys-topics": True,
                 "overlapping-subscriptions": "copy-per-identifier",
@@ -135,7 +135,7 @@ def test_a_bridge_that_would_lose_a_protection_is_commented_out(migration, line)
 def test_a_bridge_that_may_not_connect_fails_the_import_and_the_defaults_are_listed(migration):
     printed = migration.run(f"max_queued_messages 5\n{BRIDGE}bridge_cafile certs/ca.pem\nbridge_insecure true", status=1)
     assert all(words in printed for words in (":6: bridge_insecure", "name that certificate itself", "8,192 messages in flight"))
-    assert "1,000 messages" not in printed
+    assert "1,000 messages" not in printed and "a bridge's refuses publishers" in printed
 
 
 @pytest.mark.parametrize(

@@ -133,12 +133,9 @@ pub(super) fn limits(
 ) -> anyhow::Result<()> {
     let messages = section.number("max_queued_messages", -1..=i64::MAX)?;
     let bytes = section.number("max_queued_bytes", 0..=i64::MAX)?;
+    // mosquitto's `drop-new` is not written, since it would make every output drop acknowledged messages
     settings.set_some("mqtt.limits.queue-messages", messages.map(|max| max.max(0)));
     settings.set_some("mqtt.limits.queue-bytes", bytes);
-    settings.set_some(
-        "mqtt.limits.queue-full",
-        messages.or(bytes).and(Some("drop-new")),
-    );
     settings.set_some(
         "mqtt.limits.memory-max",
         section.number("memory_limit", 0..=i64::MAX)?,
