@@ -200,6 +200,28 @@ def test_a_rejected_event_at_the_end_of_a_full_queue_does_not_keep_it_full(start
     until(lambda: len(receiver.events) == 10, "the others arrive")
 
 
+@pytest.mark.parametrize("sizes", [[200_000], pytest.param([5_000_000, 3_000_000], marks=pytest.mark.full)], ids=["one", "huge"])
+def test_rejected_events_that_fill_the_queue_alone_do_not_keep_it_full(start, client, receiver, sizes):
+    receiver.answer = lambda request: 413 if len(request.body) > 15_000 else 200
+    broker = start(receiver.webhook(events=PUBLISHES, buffer={"disk-bytes": 100_000}))
+    device = client(broker, "c")
+    for size in (*sizes, 10):
+        until(lambda size=size: device.publish("t", b"x" * size, qos=1).reason < 0x80, "the message is taken")
+    await_counter(broker, "rejected", len(sizes))
+    assert len(receiver.events) == 1
+
+
+def test_a_full_webhook_whose_receiver_rejects_everything_takes_only_a_few_messages_more(start, client, receiver):
+    receiver.answer = lambda _request: 400
+    broker = start(receiver.webhook(events=PUBLISHES, buffer={"disk-bytes": 100_000}))
+    device = client(broker, "c")
+    assert device.publish("t", b"x" * 200_000, qos=1).reason < 0x80
+    until(lambda: device.publish("t", b"trial", qos=1).reason < 0x80, "the first trial is taken")
+    assert [device.publish("t", b"trial", qos=1).reason < 0x80 for _ in range(5)] == [True, True, True, False, False]
+    receiver.answer = lambda _request: 200
+    receiver.await_events(5)
+
+
 def test_a_retry_after_is_a_problem_although_another_request_succeeds(start, client, receiver):
     asked = []
 

@@ -148,21 +148,29 @@ impl Chunks {
         held_bytes: usize,
     ) -> Option<&Output> {
         let tenant = namespace::split_topic(topic).0;
-        let refuses = |at: &usize| {
+        let mut trials = Audience::default();
+        for at in audience.positions() {
             let (outlet, unsent_bytes) = (
-                &*self.outlets[*at],
-                self.unsent_bytes[*at] + held_bytes as u64,
+                &*self.outlets[at],
+                self.unsent_bytes[at] + held_bytes as u64,
             );
             let output = outlet.output();
-            self.is_store_full && is_awaited(outlet)
-                || output.refuses()
-                    && (output.level(tenant, unsent_bytes) == Level::Full
-                        || is_blocked(outlet, client_id, Some(topic), unsent_bytes)
-                        || !self.has_overflow_room(output))
-        };
-        let output = self.outlets[audience.positions().find(refuses)?].output();
-        output.count_refused();
-        Some(output)
+            let lacks_room = output.refuses()
+                && (output.level(tenant, unsent_bytes) == Level::Full
+                    || is_blocked(outlet, client_id, Some(topic), unsent_bytes));
+            if lacks_room && !outlet.wants_trial(client_id)
+                || self.is_store_full && is_awaited(outlet)
+                || output.refuses() && !self.has_overflow_room(output)
+            {
+                output.count_refused();
+                return Some(output);
+            }
+            trials.0 |= u64::from(lacks_room) << at;
+        }
+        for outlet in self.outlets(trials) {
+            outlet.note_trial(client_id);
+        }
+        None
     }
 
     /// Gives an encoded event to those of `audience` that have room; the others count it as dropped. `is_promised`: it is a

@@ -125,6 +125,9 @@ impl<'a> Courier<'a> {
                 || answer == Answer::Refused
                     && self.probe(&endpoint, group, attempts, &mut reasons).await;
             if judge(answer, count, takes_others) == Verdict::Wait {
+                if answer == Answer::Refused {
+                    self.health.trials().handle_doubt();
+                }
                 return;
             }
             self.set_aside(group, reasons).await;

@@ -10,6 +10,7 @@ use corqtt_port::locks::lock;
 use tokio::time::Instant;
 
 use super::endpoint::Failure;
+use super::trials::Trials;
 use crate::delivery::Metrics;
 use crate::throttle::Throttle;
 
@@ -24,6 +25,7 @@ pub struct Health {
     is_held_up: AtomicBool,
     /// The end of a `Retry-After`, or of a pause.
     not_before: Mutex<Instant>,
+    trials: Trials,
 }
 
 #[derive(Debug, Default)]
@@ -47,11 +49,16 @@ impl Health {
             is_paused: false.into(),
             is_held_up: false.into(),
             not_before: Instant::now().into(),
+            trials: Trials::default(),
         }
     }
 
     pub const fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
+    }
+
+    pub(crate) const fn trials(&self) -> &Trials {
+        &self.trials
     }
 
     /// False if the last request has failed, or an earlier one has yet to succeed.
@@ -97,6 +104,7 @@ impl Health {
     }
 
     pub(super) fn sent(&self, events: usize) {
+        self.trials.handle_done(events);
         self.metrics.sent.fetch_add(events as u64, Relaxed);
         if !self.metrics.is_up.swap(true, Relaxed)
             && std::mem::take(&mut lock(&self.failures).is_logged)
@@ -121,6 +129,7 @@ impl Health {
     }
 
     pub(super) fn rejected(&self, events: usize, reason: &str) {
+        self.trials.handle_done(events);
         let total = self.metrics.rejected.fetch_add(events as u64, Relaxed) + events as u64;
         self.metrics.is_up.store(true, Relaxed);
         if lock(&self.failures).rejections.is_due() {

@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::courier::Courier;
 use super::endpoint::Failure;
 use super::group::{Group, Item};
+use super::trials::{TRIALS_MAX, TRIALS_PER_CLIENT};
 use crate::delivery::Reader;
 use crate::lists::{ALL, Lists, Value};
 use crate::migration::ListsFile;
@@ -30,8 +31,12 @@ const CLIENTS_MAX: usize = 10_000;
 /// How many clients are tried at a time, and how much of each one's events is read at a time.
 const CLIENTS_AT_ONCE: usize = 16;
 const PAGE_BYTES: u64 = 256 << 10;
-/// A rejected event is judged by those behind it, so its page has more.
+/// A rejected event is judged by those behind it, so its page has more, and a few events even if they are large.
 const REJECTED_PAGE_BYTES: u64 = 2 << 20;
+const REJECTED_PAGE_MIN: Size = Size {
+    count: 1 + TRIALS_PER_CLIENT as u64,
+    bytes: 32 << 20,
+};
 /// How long one client catches up before all have their turn again.
 const TURN_MAX: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff {
@@ -123,13 +128,12 @@ impl Waiting {
         let values = Vec::from_iter(
             items.map(|item| encode(&item.client_id, &[&item.id.to_be_bytes(), &item.json])),
         );
-        let bytes = self.bytes()
-            + values
-                .iter()
-                .map(|(_, value)| value.len() as u64)
-                .sum::<u64>();
-        // the JSON is larger than the entries that it replaces, and those may fill the output already
-        let has_room = (self.lists.output().bytes_max()).is_none_or(|limit| bytes <= 2 * limit);
+        let bytes: u64 = values.iter().map(|(_, value)| value.len() as u64).sum();
+        // The JSON is larger than the entries that it replaces, and those may fill the output already. A few events at a time are
+        // large ones, which grow little, or trials, which must get behind the rejected event.
+        let has_room = values.len() <= TRIALS_MAX
+            || (self.lists.output().bytes_max())
+                .is_none_or(|limit| self.bytes() + bytes <= 2 * limit);
         let is_added = has_room
             && self.client_count() <= CLIENTS_MAX
             && self.lists.append(&values).await.is_ok();
@@ -203,26 +207,10 @@ impl Waiting {
         list: &Arc<str>,
         mut group: Group,
     ) -> Option<Group> {
-        let (lists, began) = (std::slice::from_ref(list), Instant::now());
+        let began = Instant::now();
         group.items.clear();
         while group.items.is_empty() && began.elapsed() < TURN_MAX {
-            let bytes = if group.is_rejected() {
-                REJECTED_PAGE_BYTES
-            } else {
-                PAGE_BYTES
-            };
-            let Ok(values) = self
-                .lists
-                .read(
-                    lists,
-                    ALL,
-                    Size {
-                        count: u64::MAX,
-                        bytes,
-                    },
-                )
-                .await
-            else {
+            let Ok(values) = self.next_page(list, group.is_rejected()).await else {
                 return Some(group);
             };
             values.first()?;
@@ -243,6 +231,20 @@ impl Waiting {
             .for_each(|item| item.json = bytes::Bytes::new());
         group.items.shrink_to_fit();
         group.failing.is_some().then_some(group)
+    }
+
+    async fn next_page(&self, list: &Arc<str>, is_rejected: bool) -> anyhow::Result<Vec<Value>> {
+        let read = |most| self.lists.read(std::slice::from_ref(list), ALL, most);
+        let bytes = match is_rejected {
+            true => REJECTED_PAGE_BYTES,
+            false => PAGE_BYTES,
+        };
+        let count = u64::MAX;
+        let values = read(Size { count, bytes }).await?;
+        match is_rejected && (values.len() as u64) < REJECTED_PAGE_MIN.count {
+            true => read(REJECTED_PAGE_MIN).await,
+            false => Ok(values),
+        }
     }
 }
 
