@@ -85,7 +85,9 @@ pub use observe::cause_log::{AffectedClient, CauseReport};
 pub use observe::group_figures::{GroupFigures, GroupName};
 pub use observe::group_report::{GroupPart, GroupSelection, MemberReport, SegmentReport};
 pub use observe::metrics::Clients;
-pub use observe::probe::{ClientHistory, Naming, Overlap, RetainedSlice, Rewriting};
+pub use observe::probe::{
+    ClientHistory, Naming, Overlap, RetainedSearch, RetainedSlice, Rewriting,
+};
 pub use observe::probe::{
     ClientReport, Measure, Purged, QueuePage, Ranking, Rebalancing, Subscriber, Tapped,
 };

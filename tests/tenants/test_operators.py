@@ -103,6 +103,18 @@ def test_a_topic_that_looks_like_a_shared_filter_stays_in_its_tenant(node):
     assert [each["topic"] for each in api.get("/api/v1/mqtt/retained", tenant="acme")["items"]] == ["$share/g/x"]
 
 
+def test_a_filter_finds_the_retained_messages_of_one_tenant(node):
+    api, scopes = Api(node), {"outside": {}, "acme": {"tenant": "acme"}, "bolt": {"tenant": "bolt"}}
+    for name, scope in scopes.items():
+        for topic in (f"hall/{name}/alarm", f"$hall/{name}/alarm", f"hall/{name}/other"):
+            api.post("/api/v1/mqtt/message", {"topic_name": topic, "payload": "x", "retain": True, "qos": 1}, **scope)
+    for name, scope in scopes.items():
+        for search, first_level in (("+/+/alarm", "hall"), ("$hall/#", "$hall")):
+            found = api.get("/api/v1/mqtt/retained", search=search, **scope)["items"]
+            assert [each["topic"] for each in found] == [f"{first_level}/{name}/alarm"]
+    assert api.get("/api/v1/mqtt/retained", search="$SYS/#")["items"] == []
+
+
 def test_a_live_subscription_shows_one_tenant(node, clients):
     connection = Api(node).connect()
     clients.callback(connection.close)

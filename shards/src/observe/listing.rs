@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use corqtt_codec::TopicFilter;
 use corqtt_codec::namespace::{self, GROUP_ADDRESS_PREFIX};
 use corqtt_port::inspect::{
     LEVEL_SEPARATOR, Scan, Scanned, Search, TreeCursor, TreeEntry, TreeSlice, TreeWindow,
 };
-use corqtt_topics::{Partition, Retained, RouteIndex, StreamSet, is_node_local};
+use corqtt_topics::{Cursor, Partition, Retained, RouteIndex, Stamped, StreamSet, is_node_local};
 
-use crate::observe::probe::RetainedSlice;
+use crate::observe::probe::{RetainedSearch, RetainedSlice};
 
 /// One step of a listing stops at this [`Cost`]. Looking at a short row costs 1 to 3, and a unit is some 20 to 100
 /// nanoseconds.
@@ -19,6 +20,8 @@ pub(crate) const COPY_COST: usize = 4;
 /// The cost of reading a short filter from the route index.
 const INDEX_ROW_COST: usize = 3;
 const BYTES_PER_COST: usize = 64;
+/// The cost of a topic that the search for a filter examines, with those that it passes over.
+const CANDIDATE_COST: usize = 4;
 
 /// What a step has cost so far.
 #[derive(Debug, Default)]
@@ -105,10 +108,44 @@ pub(crate) fn filters(
 pub(crate) fn retained(
     retained: &Retained,
     from: &str,
-    search: &Search,
+    search: &RetainedSearch,
     now_ms: u64,
     cost: &mut Cost,
 ) -> RetainedSlice {
+    let (messages, next) = match search {
+        RetainedSearch::Text(text) => retained_with_text(retained, from, text, now_ms, cost),
+        RetainedSearch::Filter(filter) => retained_matching(retained, from, filter, now_ms, cost),
+    };
+    let with_seconds = |(message, stamp): Stamped| (message, stamp.time / 1_000_000_000);
+    RetainedSlice {
+        messages: messages.into_iter().map(with_seconds).collect(),
+        next,
+        total: (retained.of_clients() - retained.in_tenants()) as u64,
+    }
+}
+
+fn retained_matching(
+    retained: &Retained,
+    from: &str,
+    filter: &str,
+    now_ms: u64,
+    cost: &mut Cost,
+) -> (Vec<Stamped>, Option<Box<str>>) {
+    let (mut messages, mut cursor) = (Vec::new(), Cursor::before(from));
+    let (filter, work_max) = (TopicFilter::trusted(filter), STEP_COST_MAX / CANDIDATE_COST);
+    let is_over = retained.page(filter, &mut cursor, work_max, now_ms, &mut messages);
+    cost.add(STEP_COST_MAX, 0);
+    messages.retain(|(message, _)| !is_node_local(&message.topic));
+    (messages, (!is_over).then(|| cursor.topic().into()))
+}
+
+fn retained_with_text(
+    retained: &Retained,
+    from: &str,
+    search: &Search,
+    now_ms: u64,
+    cost: &mut Cost,
+) -> (Vec<Stamped>, Option<Box<str>>) {
     let (mut messages, mut next, mut scratch) = (Vec::new(), None, String::new());
     let mut rows = retained.list(from, now_ms);
     while let Some((topic, live)) = rows.next() {
@@ -127,14 +164,10 @@ pub(crate) fn retained(
             && search.finds_subject(topic, &mut scratch)
         {
             cost.add(COPY_COST, 0);
-            messages.push((message.clone(), stamp.time / 1_000_000_000));
+            messages.push((message.clone(), stamp));
         }
     }
-    RetainedSlice {
-        messages: messages.into(),
-        next,
-        total: (retained.of_clients() - retained.in_tenants()) as u64,
-    }
+    (messages, next)
 }
 
 /// Where the topics of a namespace, or those outside all, go on behind a topic that is not among them.

@@ -18,6 +18,14 @@ pub struct ClientHistory {
     pub disconnects: Vec<(Arc<Disconnect>, Option<Cause>)>,
 }
 
+/// Which retained messages a listing has.
+#[derive(Clone, Debug)]
+pub enum RetainedSearch {
+    Text(Search),
+    /// A valid topic filter in its qualified form.
+    Filter(Arc<str>),
+}
+
 /// One step of a listing of retained messages, without expired ones and `$SYS`.
 #[derive(Debug, Default)]
 pub struct RetainedSlice {

@@ -2,11 +2,8 @@
 //! The last retained message of each topic that belongs to this shard.
 //!
 //! Topics are sorted by their bytes, so all topics below a level are adjacent. A filter's look-up can therefore seek past
-//! whole levels that cannot match.
+//! whole levels that cannot match. Between seeks it reads only the topics whose signatures allow a match.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry::{Occupied, Vacant};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,9 +12,13 @@ use corqtt_codec::{Message, QoS, TopicFilter, TopicName, namespace};
 
 use crate::heap_bytes;
 use removed::Removed;
+use signature::Signature;
+use table::{Entry, Table};
 
 mod digests;
 mod removed;
+mod signature;
+mod table;
 mod tombstone_queue;
 
 pub use digests::{Digests, Parts};
@@ -48,7 +49,7 @@ impl Stamp {
 /// A shard's part of the retained messages; owned by that shard.
 #[derive(Debug, Default)]
 pub struct Retained {
-    messages: BTreeMap<CompactString, Entry>,
+    messages: Table,
     bytes: usize,
     /// The number of `$SYS` messages. `system_bytes` is their size.
     system: usize,
@@ -57,7 +58,7 @@ pub struct Retained {
     in_tenants: usize,
     /// Bytes of payloads of [`LARGE_PAYLOAD_BYTES_MIN`] and more.
     large_bytes: usize,
-    /// The heap memory of the topics that are the map's keys.
+    /// The heap memory of the table's copies of the topics.
     key_bytes: usize,
     /// The number of messages with an expiry time.
     expiring: usize,
@@ -70,12 +71,6 @@ pub struct Retained {
     digest: u64,
 }
 
-#[derive(Debug)]
-struct Entry {
-    message: Arc<Message>,
-    stamp: Stamp,
-}
-
 impl Entry {
     fn expired(&self, now_wall_ms: u64) -> bool {
         self.message
@@ -83,12 +78,19 @@ impl Entry {
             .is_some_and(|at| at <= now_wall_ms)
     }
 
+    fn replace(&mut self, message: Arc<Message>, stamp: Stamp) -> Stamped {
+        (
+            std::mem::replace(&mut self.message, message),
+            std::mem::replace(&mut self.stamp, stamp),
+        )
+    }
+
     fn stamped(&self) -> Stamped {
         (Arc::clone(&self.message), self.stamp)
     }
 }
 
-/// The memory of a retained message without its topic, properties and payload: the map entry and three allocations.
+/// The memory of a retained message without its topic, properties and payload: the table's entry and three allocations.
 const ENTRY_BYTES: usize = 192;
 
 /// Payloads of at least this size are counted separately, because their buffers may be shared, such as with session queues.
@@ -147,6 +149,12 @@ impl Cursor {
     #[must_use]
     pub fn before(topic: &str) -> Self {
         Self { from: topic.into() }
+    }
+
+    /// The inverse of [`Self::before`].
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        &self.from
     }
 }
 
@@ -234,17 +242,16 @@ impl Retained {
     /// accepted, which is how an expired message is deleted.
     pub fn set(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
         let is_deletion = message.payload.is_empty();
-        let new = || Entry {
-            message: message.clone(),
-            stamp,
-        };
-        let old = match self.messages.entry(message.topic.clone()) {
-            Occupied(old) if stamp < old.get().stamp => return false,
-            Occupied(old) if is_deletion => Some(old.remove()),
-            Occupied(old) if stamp == old.get().stamp => return false,
-            Occupied(mut old) => Some(old.insert(new())),
-            Vacant(_) if self.removed.is_after(&message.topic, stamp) => return false,
-            Vacant(_) if self.removed.is_forgotten(stamp) => {
+        let old = match self.messages.find(&message.topic) {
+            Ok(at) if stamp < self.messages[at].stamp => return false,
+            Ok(at) if is_deletion => {
+                let old = self.messages.remove(at);
+                Some((old.message, old.stamp))
+            }
+            Ok(at) if stamp == self.messages[at].stamp => return false,
+            Ok(at) => Some(self.messages[at].replace(message.clone(), stamp)),
+            Err(_) if self.removed.is_after(&message.topic, stamp) => return false,
+            Err(_) if self.removed.is_forgotten(stamp) => {
                 if !is_deletion {
                     // make a new tombstone, so that the node that still has the message deletes it
                     self.removed.add_tombstone(&message.topic, stamp.next());
@@ -252,14 +259,14 @@ impl Retained {
                 return false;
             }
             // [MQTT-3.3.1-11] [MQTT5-3.3.1-7] a message with an empty payload is never retained
-            Vacant(_) if is_deletion => None,
-            Vacant(place) => {
-                place.insert(new());
+            Err(_) if is_deletion => None,
+            Err(at) => {
+                self.messages.insert(at, Entry::new(message.clone(), stamp));
                 None
             }
         };
-        if let Some(old) = old {
-            self.subtract_from_totals(&old.message, old.stamp);
+        if let Some((message, stamp)) = old {
+            self.subtract_from_totals(&message, stamp);
         }
         if is_deletion {
             self.removed.add_tombstone(&message.topic, stamp);
@@ -272,15 +279,14 @@ impl Retained {
     /// Loads a store's contents into the empty table: one message per topic, fastest if sorted by topic. An empty payload is
     /// a tombstone; tombstones must come oldest first.
     pub fn restore(&mut self, mut messages: Vec<(Arc<Message>, Stamp)>) {
-        debug_assert!(self.messages.is_empty(), "a start comes first");
+        debug_assert!(self.is_empty(), "a start comes first");
         let removals = messages.extract_if(.., |(message, _)| message.payload.is_empty());
         let removals: Vec<_> = removals.collect();
         let entries = messages.into_iter().map(|(message, stamp)| {
             self.add_to_totals(&message, stamp);
-            (message.topic.clone(), Entry { message, stamp })
+            Entry::new(message, stamp)
         });
-        // building the tree at once fills its nodes, and needs no search per message
-        self.messages = entries.collect();
+        self.messages = Table::of(entries.collect());
         for (removal, stamp) in removals {
             self.set(removal, stamp);
         }
@@ -354,16 +360,13 @@ impl Retained {
         from: &str,
         now_wall_ms: u64,
     ) -> impl Iterator<Item = (&str, Option<(&Arc<Message>, Stamp)>)> + use<'_> {
-        let bounds = (Bound::Included(from), Bound::Unbounded);
-        self.messages
-            .range::<str, _>(bounds)
-            .map(move |(topic, entry)| {
-                let is_live = !entry.expired(now_wall_ms);
-                (
-                    topic.as_str(),
-                    is_live.then_some((&entry.message, entry.stamp)),
-                )
-            })
+        self.messages.iter_from(from).map(move |entry| {
+            let is_live = !entry.expired(now_wall_ms);
+            (
+                entry.topic(),
+                is_live.then_some((&entry.message, entry.stamp)),
+            )
+        })
     }
 
     /// Appends the unexpired messages that match `filter` to `found`, from the cursor on. Looks at no more than `work_max`
@@ -393,18 +396,16 @@ impl Retained {
         if below.is_empty() {
             below = CompactString::new(literal_prefix(filter));
         }
-        let mut work = 0;
+        let (signature, mut work) = (Signature::of(filter), 0);
         'seek: loop {
             // Step over a few non-matching topics before paying for a new seek.
             let mut stepped = 0;
-            for (topic, entry) in self
-                .messages
-                .range::<str, _>((Bound::Included(below.as_str()), Bound::Unbounded))
-            {
-                let is_below = *topic < below;
+            for entry in self.messages.candidates_from(&below, signature) {
+                let topic = entry.topic();
+                let is_below = topic < below.as_str();
                 if work >= work_max {
                     // the cursor is copied only once per page, because a topic can be long
-                    cursor.from = if is_below { below } else { topic.clone() };
+                    cursor.from = if is_below { below } else { topic.into() };
                     return false;
                 }
                 // a long topic costs more, because it is compared several times
@@ -459,10 +460,10 @@ impl Retained {
             return true;
         }
         let from = std::mem::take(&mut survey.cursor.from);
-        let bounds = (Bound::Included(from.as_str()), Bound::Unbounded);
-        for (topic, entry) in self.messages.range::<str, _>(bounds) {
+        for entry in self.messages.iter_from(&from) {
+            let topic = entry.topic();
             if work >= work_max {
-                survey.cursor.from = topic.clone();
+                survey.cursor.from = topic.into();
                 return false;
             }
             work += 1;
@@ -486,34 +487,23 @@ impl Retained {
             return Vec::new();
         }
         let from = std::mem::take(&mut self.sweep.from);
-        let mut bytes = 0;
-        let mut ahead = self
-            .messages
-            .range::<str, _>((Bound::Included(from.as_str()), Bound::Unbounded))
-            .take(work_max + 1)
-            .enumerate();
-        let end = ahead.find_map(|(looked, (topic, entry))| {
+        let (mut expired, mut bytes) = (Vec::new(), 0);
+        for (looked, entry) in self.messages.iter_from(&from).enumerate() {
             if looked == work_max || bytes >= bytes_max {
-                return Some(topic.clone());
+                self.sweep.from = entry.topic().into();
+                break;
             }
             if entry.expired(now_wall_ms) {
                 bytes += entry.message.size();
+                expired.push(entry.stamped());
             }
-            None
-        });
-        let until = end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let expired: Vec<_> = self
-            .messages
-            .extract_if((Bound::Included(&from), until), |_, entry| {
-                entry.expired(now_wall_ms)
-            })
-            .map(|(_, entry)| (entry.message, entry.stamp))
-            .collect();
+        }
         for (message, stamp) in &expired {
+            let at = self.messages.find(&message.topic);
+            self.messages.remove(at.expect("it was found above"));
             self.subtract_from_totals(message, *stamp);
             self.removed.add_tombstone(&message.topic, *stamp);
         }
-        self.sweep.from = end.unwrap_or_default();
         expired
     }
 
@@ -526,9 +516,8 @@ impl Retained {
         count: usize,
         change: impl Fn(&Message, Stamp) -> Option<Message>,
     ) -> (Vec<(Arc<Message>, Stamp)>, Option<Box<str>>) {
-        let bounds = (Bound::Included(from), Bound::Unbounded);
-        let (mut entries, mut changed) = (self.messages.range_mut::<str, _>(bounds), Vec::new());
-        for (_, entry) in entries.by_ref().take(count) {
+        let (mut entries, mut changed) = (self.messages.iter_mut_from(from), Vec::new());
+        for entry in entries.by_ref().take(count) {
             if entry.message.expires_at_ms.is_some()
                 && let Some(message) = change(&entry.message, entry.stamp)
             {
@@ -536,10 +525,7 @@ impl Retained {
                 changed.push((entry.message.clone(), entry.stamp));
             }
         }
-        (
-            changed,
-            entries.next().map(|(topic, _)| topic.as_str().into()),
-        )
+        (changed, entries.next().map(|entry| entry.topic().into()))
     }
 
     /// The number of retained messages, including expired ones that are not removed yet.
@@ -563,7 +549,7 @@ impl Retained {
     /// Whether no message is retained.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty()
+        self.messages.len() == 0
     }
 
     /// The size of the retained messages: topics, properties and payloads.
@@ -578,7 +564,7 @@ impl Retained {
         self.large_bytes
     }
 
-    /// The estimated memory of the retained messages, including the map but not the tombstones.
+    /// The estimated memory of the retained messages, including the table but not the tombstones.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.bytes + self.key_bytes + self.messages.len() * ENTRY_BYTES
@@ -604,8 +590,8 @@ fn removal(topic: &str) -> Message {
 
 /// A topic counts one more unit of a page's work for each this many bytes.
 const TOPIC_BYTES_PER_WORK: usize = 1024;
-/// A seek in the map costs about as much as stepping over this many topics.
-const STEPS_BEFORE_SEEK: usize = 8;
+/// A seek in the table costs about as much as stepping over this many candidates.
+const STEPS_BEFORE_SEEK: usize = 4;
 
 /// What a topic says about where the next match can be.
 enum Look {

@@ -30,8 +30,8 @@ use crate::observe::attempts::Attempts;
 use crate::observe::group_report::{GroupPart, GroupSelection};
 use crate::observe::listing::Cost;
 use crate::observe::probe::{
-    ClientHistory, ClientReport, Purged, QueuePage, Ranking, Rebalancing, RetainedSlice,
-    Subscriber, Tapped,
+    ClientHistory, ClientReport, Purged, QueuePage, Ranking, Rebalancing, RetainedSearch,
+    RetainedSlice, Subscriber, Tapped,
 };
 use crate::observe::pruning::{OfflineSession, RetainedPruning, RetainedStep, SessionPruning};
 use crate::observe::topic_rates::TopicRate;
@@ -134,7 +134,7 @@ pub enum Probe {
     /// Counts this shard's subscribers of each filter.
     CountSubscribers(Arc<[Box<str>]>, ReplyTo<Vec<u64>>),
     /// Scans this shard's retained messages from a topic on.
-    Retained(Box<str>, Search, ReplyTo<RetainedSlice>),
+    Retained(Box<str>, RetainedSearch, ReplyTo<RetainedSlice>),
     /// Scans the sessions from a cursor on for those that a pruning selects, and ends them if it says so. `Commit` tells when
     /// that is durable.
     PruneSessions(

@@ -11,7 +11,7 @@ use corqtt_port::inspect::{Disconnect, Scan, Scanned, Search, TreeCursor, TreeSl
 use crate::mqtt::activity::Activity;
 use crate::observe::attempts::Attempts;
 use crate::observe::listing::{self, COPY_COST, Cost, TreeStep};
-use crate::observe::probe::{ClientHistory, RetainedSlice};
+use crate::observe::probe::{ClientHistory, RetainedSearch, RetainedSlice};
 use crate::observe::topic_rates::TopicRate;
 use crate::shard::Shard;
 
@@ -73,7 +73,7 @@ impl Shard {
     pub(super) fn scan_retained(
         &self,
         from: &str,
-        search: &Search,
+        search: &RetainedSearch,
         cost: &mut Cost,
     ) -> RetainedSlice {
         listing::retained(&self.retained, from, search, self.now.wall_ms, cost)

@@ -1,4 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use corqtt_codec::QoS;
 
@@ -256,12 +258,71 @@ fn what_cannot_match_is_skipped() {
 fn a_page_looks_at_no_more_than_it_may() {
     let topics: Vec<String> = (0..100).map(|number| format!("a/{number}/x")).collect();
     let retained = retaining(&topics.iter().map(String::as_str).collect::<Vec<_>>());
-    let mut cursor = Cursor::new();
-    let mut found = Vec::new();
-    assert!(!retained.page(filter("a/+/y"), &mut cursor, 40, 0, &mut found));
-    assert!(!retained.page(filter("a/+/y"), &mut cursor, 40, 0, &mut found));
-    assert!(retained.page(filter("a/+/y"), &mut cursor, 200, 0, &mut found));
+    assert_eq!(pages(&retained, "a/+/x", 40, 0).1, 3);
+    // passing over a block is work too
+    let (found, looks) = pages(&retained, "a/+/y", 1, 0);
     assert!(found.is_empty());
+    assert!(looks >= 100 / 32, "{looks}");
+}
+
+#[test]
+fn a_level_behind_wildcards_is_found_without_reading_most_topics() {
+    let mut retained = retaining(&["site/3/dev7/alarm"]);
+    for number in 0..10_000 {
+        let name = format!(
+            "site/{}/dev{}/m{}",
+            number / 20,
+            number / 2 % 10,
+            number % 2
+        );
+        retained.set(message(&name, "x", None), at(1));
+    }
+    for (text, count) in [("+/+/+/alarm", 1), ("site/+/dev77/#", 0), ("+/+/+", 0)] {
+        let (topics, looks) = pages(&retained, text, 1, 0);
+        assert_eq!(topics.len(), count, "{text}");
+        // a test's blocks have 16 topics or more
+        assert!(looks < 10_000 / 16 + 100, "{text}: {looks}");
+    }
+}
+
+#[test]
+fn levels_beyond_those_of_a_signature_count_too() {
+    let deep = |levels: usize, last: &str| format!("{}{last}", "a/".repeat(levels));
+    let names: Vec<_> = (13..19)
+        .flat_map(|levels| [deep(levels, "x"), deep(levels, "y")])
+        .collect();
+    let retained = retaining(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    for levels in 13..19 {
+        let wildcards = "+/".repeat(levels);
+        for last in ["x", "x/#"] {
+            assert_eq!(
+                found(&retained, &format!("{wildcards}{last}")),
+                [deep(levels, "x")]
+            );
+        }
+    }
+}
+
+#[test]
+fn topics_stay_in_order_while_the_table_grows_and_shrinks() {
+    let (mut retained, mut model) = (Retained::new(), BTreeMap::new());
+    for step in 0..6000 {
+        let name = (scatter(step) % 400).to_string();
+        // three phases of mostly insertions, each followed by one of mostly deletions
+        let is_deletion = (step / 1000 % 2 == 1) != step.is_multiple_of(16);
+        let payload = if is_deletion { "" } else { "x" };
+        assert!(retained.set(message(&name, payload, None), at(step + 1)));
+        match is_deletion {
+            true => model.remove(&name),
+            false => model.insert(name.clone(), at(step + 1)),
+        };
+        let listed = retained.list(&name, 0);
+        let listed = listed.map(|(topic, live)| (topic, live.expect("it never expires").1));
+        let expected = model.range(name.clone()..);
+        assert!(listed.eq(expected.map(|(topic, stamp)| (topic.as_str(), *stamp))));
+        assert_eq!(retained.len(), model.len());
+    }
+    assert!(found(&retained, "+").iter().eq(model.keys()));
 }
 
 /// Changes topics between pages. A topic that exists throughout must be found once, and one that never exists must not be

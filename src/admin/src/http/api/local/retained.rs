@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! This node's retained messages in topic order: a merge of the shards' ordered tables, one slice of each at a time.
 
-use corqtt_codec::{TopicFilter, TopicName};
-use corqtt_port::inspect::{RetainedMessage, Search};
-use corqtt_shards::{Probe, RetainedSlice};
+use corqtt_codec::TopicFilter;
+use corqtt_port::inspect::RetainedMessage;
+use corqtt_shards::{Probe, RetainedSearch, RetainedSlice};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -49,9 +49,7 @@ impl Retained {
 
 #[derive(Debug)]
 pub(crate) struct Merge {
-    search: Search,
-    /// A search with a wildcard, which no topic contains.
-    filter: Option<String>,
+    search: RetainedSearch,
     /// What has been read from each shard.
     shards: Vec<RetainedSlice>,
 }
@@ -62,12 +60,14 @@ impl Merge {
             next: Some(Box::default()),
             ..RetainedSlice::default()
         };
+        // no topic contains a wildcard
         let is_filter = search.contains(['+', '#']) && TopicFilter::parse(search).is_ok();
-        let levels = search.split(['+', '#']).map(|part| part.trim_matches('/'));
-        let literal = levels.max_by_key(|part| part.len()).filter(|_| is_filter);
+        let search = match sources.scope.subject(search) {
+            Ok(filter) if is_filter => RetainedSearch::Filter(filter.into()),
+            _ => RetainedSearch::Text(sources.scope.search(search)),
+        };
         Self {
-            search: sources.scope.search(literal.unwrap_or(search)),
-            filter: is_filter.then(|| search.to_owned()),
+            search,
             shards: (0..sources.shards.count()).map(unread).collect(),
         }
     }
@@ -82,11 +82,6 @@ impl Merge {
             {
                 let probe = |to| Probe::Retained(from, self.search.clone(), to);
                 *source = sources.shards.ask(shard, probe).await?;
-                if let Some(Ok(filter)) = self.filter.as_deref().map(TopicFilter::parse) {
-                    source.messages.retain(|(message, _)| {
-                        filter.matches(TopicName::trusted(&sources.scope.written(&message.topic)))
-                    });
-                }
             }
         }
         let unread = self
@@ -101,11 +96,8 @@ impl Merge {
     /// The number of all retained messages, if counting them would take further requests.
     fn known_total(&self) -> Option<u64> {
         let has_more = self.shards.iter().any(|source| source.next.is_some());
-        (has_more
-            && self.search.is_empty()
-            && self.filter.is_none()
-            && self.search.namespace().is_none())
-        .then(|| self.shards.iter().map(|source| source.total).sum())
+        let is_all = matches!(&self.search, RetainedSearch::Text(text) if text.is_empty() && text.namespace().is_none());
+        (has_more && is_all).then(|| self.shards.iter().map(|source| source.total).sum())
     }
 }
 
