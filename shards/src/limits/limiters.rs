@@ -44,7 +44,7 @@ impl Limiters {
         Self {
             announcements: Announcements::new(config),
             options: config.mqtt.options,
-            memory: Memory::new(config.mqtt.limits.memory_bytes_max),
+            memory: Memory::new(config.mqtt.limits.memory_bytes_max, config.shards),
             session: config.mqtt.session.clone(),
             moved: paged.clone(),
             paged,

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use corqtt_session::{MemberMemory, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::LARGE_PAYLOAD_BYTES_MIN;
 
+use crate::limits::spare_buffers::SpareBuffers;
+
 /// A shard reports its memory to the others when it has changed by this many bytes, or by 1/`GRAIN_PART` of a small limit.
 const GRAIN_BYTES: usize = 64 * 1024;
 const GRAIN_PART: usize = 256;
@@ -27,6 +29,8 @@ const SMALL_BYTES: u64 = 32 << 20;
 const CODE_PART: u64 = 4;
 /// Members of shared groups may always hold 1/`MEMBERS_PART` of the usable memory, so that no other use of it stops them.
 const MEMBERS_PART: u64 = 16;
+/// The spare buffers of all shards take at most 1/`SPARE_PART` of the usable memory, which is less than the margin.
+const SPARE_PART: usize = 32;
 const _: () = assert!(LARGE_PAYLOAD_BYTES_MIN == SHARED_PAYLOAD_BYTES_MIN);
 
 /// A shard's memory account. Other threads change `large_bytes` too, when they drop a buffer that this shard has made.
@@ -36,6 +40,7 @@ pub(crate) struct Memory {
     maximum: u64,
     grain_bytes: usize,
     large_bytes: Arc<AtomicUsize>,
+    spare_buffers: Arc<SpareBuffers>,
     /// The total that this shard last reported to the others.
     reported_bytes: usize,
 }
@@ -60,7 +65,7 @@ impl<T> Drop for Large<T> {
 }
 
 impl Memory {
-    pub(crate) fn new(bytes_max: u64) -> Self {
+    pub(crate) fn new(bytes_max: u64, shards: u8) -> Self {
         let maximum = match bytes_max {
             0 => u64::MAX,
             // leaves room for what a turn reads before the next check, for the allocator's overhead, and for the process
@@ -72,11 +77,13 @@ impl Memory {
                 bytes_max - bytes_max / MARGIN_PART - process - code
             }
         };
-        let part = usize::try_from(maximum).unwrap_or(usize::MAX) / GRAIN_PART;
+        let usable_bytes = usize::try_from(maximum).unwrap_or(usize::MAX);
+        let spare_bytes_max = usable_bytes / SPARE_PART / usize::from(shards.max(1));
         Self {
             maximum,
-            grain_bytes: part.clamp(1, GRAIN_BYTES),
+            grain_bytes: (usable_bytes / GRAIN_PART).clamp(1, GRAIN_BYTES),
             large_bytes: Arc::default(),
+            spare_buffers: Arc::new(SpareBuffers::new(spare_bytes_max)),
             reported_bytes: 0,
         }
     }
@@ -89,6 +96,19 @@ impl Memory {
     pub(crate) fn large(&self, bytes: Vec<u8>) -> Bytes {
         let counted = bytes.capacity();
         self.count(bytes, counted)
+    }
+
+    /// As [`Self::large`], for a packet that was read. Its buffer may serve a later one.
+    pub(crate) fn packet(&self, bytes: Vec<u8>) -> Bytes {
+        let counted = bytes.capacity();
+        match self.spare_buffers.recycle(bytes) {
+            Ok(recycled) => self.count(recycled, counted),
+            Err(bytes) => self.count(bytes, counted),
+        }
+    }
+
+    pub(crate) fn spare_buffers(&self) -> &SpareBuffers {
+        &self.spare_buffers
     }
 
     /// As [`Self::large`], for a shared payload that is not counted yet, such as one from the store, a will, or a peer.

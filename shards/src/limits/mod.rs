@@ -8,4 +8,5 @@ pub(crate) mod overflows;
 pub(crate) mod paths;
 pub(crate) mod publish_rates;
 pub(crate) mod queue_scan;
+pub(crate) mod spare_buffers;
 pub(crate) mod trim_lag;

@@ -21,43 +21,61 @@ pub enum Carry {
     /// Bytes to be put before the next read, such as the beginning of a small packet, or whole packets that had to wait.
     Small(Vec<u8>),
     /// A large packet that is being collected; `bytes.len() <= packet_bytes`. Beyond [`LARGE_BUFFER_BYTES`] the capacity
-    /// grows with the received bytes, not with the announced size.
+    /// of a new buffer grows with the received bytes, not with the announced size.
     Large {
         /// What came so far.
         bytes: Vec<u8>,
         /// Size of the packet, fixed header included.
-        packet_bytes: usize,
+        packet_bytes: u32,
+        /// The buffer has held an earlier packet, so all of it takes memory.
+        is_reused: bool,
     },
 }
 
 impl Carry {
     /// Saves `rest`, the unprocessed end of a read. `packet_bytes` is the size of the packet that `rest` begins with, if
-    /// known.
+    /// known. `spare` may have an empty buffer for a large packet of that size.
     #[must_use]
-    pub fn keep(rest: &[u8], packet_bytes: Option<usize>) -> Self {
+    pub fn keep(
+        rest: &[u8],
+        packet_bytes: Option<usize>,
+        spare: impl FnOnce(usize) -> Option<Vec<u8>>,
+    ) -> Self {
         match packet_bytes {
             _ if rest.is_empty() => Self::Empty,
             Some(packet_bytes)
                 if packet_bytes >= LARGE_PACKET_BYTES_MIN && rest.len() < packet_bytes =>
             {
-                let mut bytes =
-                    Vec::with_capacity(packet_bytes.min(LARGE_BUFFER_BYTES.max(rest.len())));
-                bytes.extend_from_slice(rest);
-                Self::Large {
-                    bytes,
-                    packet_bytes,
-                }
+                Self::large(rest, packet_bytes, spare(packet_bytes))
             }
             _ => Self::Small(rest.to_vec()),
         }
     }
 
-    /// The memory that the leftover bytes take. For a large buffer, only the pages that were written.
+    fn large(rest: &[u8], packet_bytes: usize, spare: Option<Vec<u8>>) -> Self {
+        let is_reused = spare.is_some();
+        let first_bytes = packet_bytes.min(LARGE_BUFFER_BYTES.max(rest.len()));
+        let mut bytes = spare.unwrap_or_else(|| Vec::with_capacity(first_bytes));
+        bytes.extend_from_slice(rest);
+        Self::Large {
+            bytes,
+            // Remaining Length has 28 bits
+            packet_bytes: packet_bytes as u32,
+            is_reused,
+        }
+    }
+
+    /// The memory that the leftover bytes take. For a new large buffer, only the pages that were written.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         match self {
             Self::Empty => 0,
-            Self::Small(bytes) => bytes.capacity(),
+            Self::Small(bytes)
+            | Self::Large {
+                bytes,
+                is_reused: true,
+                ..
+            } => bytes.capacity(),
             Self::Large { bytes, .. } => bytes
                 .len()
                 .next_multiple_of(PAGE_BYTES)
@@ -95,14 +113,16 @@ mod tests {
 
     #[test]
     fn a_whole_read_keeps_nothing() {
-        assert!(Carry::keep(&[], None).is_empty());
+        assert!(Carry::keep(&[], None, |_| None).is_empty());
     }
 
     #[test]
     fn the_beginning_of_a_small_packet_is_kept_small() {
-        assert!(matches!(Carry::keep(b"\x30", None), Carry::Small(bytes) if bytes == b"\x30"));
+        assert!(
+            matches!(Carry::keep(b"\x30", None, |_| None), Carry::Small(bytes) if bytes == b"\x30")
+        );
         assert!(matches!(
-            Carry::keep(b"\x30\x10abc", Some(18)),
+            Carry::keep(b"\x30\x10abc", Some(18), |_| None),
             Carry::Small(_)
         ));
     }
@@ -112,7 +132,8 @@ mod tests {
         let Carry::Large {
             mut bytes,
             packet_bytes,
-        } = Carry::keep(b"\x30\xff\xff\xff\x7f", Some(268_435_460))
+            is_reused: false,
+        } = Carry::keep(b"\x30\xff\xff\xff\x7f", Some(268_435_460), |_| None)
         else {
             panic!("a large packet");
         };
@@ -120,10 +141,17 @@ mod tests {
         for _ in 0..10 {
             bytes.resize(bytes.capacity(), 0);
             let before = bytes.len();
-            reserve_for_read(&mut bytes, packet_bytes);
+            reserve_for_read(&mut bytes, packet_bytes as usize);
             assert!(bytes.capacity() > before);
             assert!(bytes.capacity() <= 2 * before);
         }
+    }
+
+    #[test]
+    fn a_reused_buffer_counts_in_full() {
+        let spare = |bytes| Some(Vec::with_capacity(bytes));
+        let carry = Carry::keep(b"\x30\xfc\xff\x3f", Some(1 << 20), spare);
+        assert_eq!(carry.memory_bytes(), 1 << 20);
     }
 
     #[test]

@@ -47,6 +47,7 @@ impl Shard {
         self.tend_delay_queues();
         self.retire_bridges_of_single_broker();
         self.outbound.shrink();
+        self.limits.memory().spare_buffers().sweep();
         self.check_memory();
         self.log_limits();
         self.record_other_drops();

@@ -86,7 +86,9 @@ impl Shard {
             self.connections[slot].note_activity(self.now.mono_ms);
         }
         self.budget.spend((rest.len() / BYTES_PER_WORK) as i64);
-        self.connections.put_carry(slot, Carry::keep(rest, known));
+        let spare = |packet_bytes| self.limits.memory().spare_buffers().take(packet_bytes);
+        self.connections
+            .put_carry(slot, Carry::keep(rest, known, spare));
         let connection = &mut self.connections[slot];
         let waits = connection.decoding_waits();
         if (stopped || connection.readable) && !waits {

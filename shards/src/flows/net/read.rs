@@ -66,7 +66,8 @@ impl Shard {
             Carry::Large {
                 bytes,
                 packet_bytes,
-            } => self.read_large(slot, bytes, packet_bytes),
+                is_reused,
+            } => self.read_large(slot, bytes, packet_bytes as usize, is_reused),
             Carry::Small(bytes) => self.read_small(slot, &bytes),
             Carry::Empty => self.read_small(slot, &[]),
         }
@@ -178,7 +179,13 @@ impl Shard {
         }
     }
 
-    fn read_large(&mut self, slot: ConnectionSlot, mut bytes: Vec<u8>, packet_bytes: usize) {
+    fn read_large(
+        &mut self,
+        slot: ConnectionSlot,
+        mut bytes: Vec<u8>,
+        packet_bytes: usize,
+        is_reused: bool,
+    ) {
         if self.connections[slot].stage == Stage::Opening
             && let Err(limit) = self.memory_for_connect(packet_bytes)
         {
@@ -229,7 +236,7 @@ impl Shard {
         // if the budget is too low, a complete packet waits undecoded: if decoding began and stopped, the packet would be
         // copied; a large CONNECT needs all of `BULK_WORK`
         if is_complete && self.budget.left() >= work_min {
-            let whole = self.limits.memory().large(bytes);
+            let whole = self.limits.memory().packet(bytes);
             self.decode_and_carry(slot, &whole, Some(&whole));
             // the slot is free if the connection has moved to another shard
             if self.connections[slot].stage != Stage::Free && self.connections[slot].readable {
@@ -238,7 +245,8 @@ impl Shard {
         } else {
             let carry = Carry::Large {
                 bytes,
-                packet_bytes,
+                packet_bytes: packet_bytes as u32,
+                is_reused,
             };
             self.connections.put_carry(slot, carry);
             if is_complete {

@@ -30,7 +30,8 @@ impl Shard {
             Carry::Large {
                 bytes,
                 packet_bytes,
-            } if packet_bytes < READ_AHEAD_BYTES_MAX => bytes,
+                ..
+            } if (packet_bytes as usize) < READ_AHEAD_BYTES_MAX => bytes,
             large @ Carry::Large { .. } => return self.connections.put_carry(slot, large),
         };
         let is_open = !self.may_read_ahead(slot, &bytes) || self.read_more(slot, &mut bytes);
