@@ -71,6 +71,23 @@ def command_to_all(nodes: Sequence[SpawnedBroker]) -> float:
         return found
 
 
+def coming_to_rest(nodes: Sequence[SpawnedBroker]) -> float:
+    """The longest PUBACK in half a minute, of clients that publish too little to an offline session to keep a store busy."""
+    end = time.monotonic() + 30
+
+    def longest(place: int) -> float:
+        seconds = []
+        with contextlib.closing(client(nodes[place])) as publisher:
+            while (began := time.monotonic()) < end:
+                assert publisher.publish(devices.topic(place, "cmd"), qos=1).reason == 0
+                seconds.append(time.monotonic() - began)
+                time.sleep(0.1)
+        return max(seconds)
+
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        return max(pool.map(longest, range(len(nodes))))
+
+
 def first_messages(broker: SpawnedBroker) -> str:
     """A blocking publisher's PUBACKs for connected devices that are too distant to answer in time, and for offline ones."""
     with contextlib.ExitStack() as stack:
@@ -158,8 +175,9 @@ def three(directory: Path, program: Path, count: int) -> Figures:
     with running(directory, store=STORE, program=program, more=operator.settings) as cluster:
         nodes, empty = cluster.nodes, memory(cluster.nodes)
         yield "filling", timed(lambda: devices.fill(nodes, count))
+        yield "the longest PUBACK while the stores come to rest", f"{coming_to_rest(nodes):.2f} s"
         await_equal_tables(cluster)
-        time.sleep(60)
+        time.sleep(30)
         yield "memory for each device", f"{(memory(nodes) - empty) / count:,.0f} B"
         yield "the dashboard's lists", timed(lambda: lists(nodes[0], operator, "/api/v1/cluster"))
         yield "backup", timed(lambda: operator.back_up(nodes[0], directory / "backup"))

@@ -39,8 +39,8 @@ pub fn set_up_allocator() {
     }
 }
 
-/// Returns freed memory to the kernel. Other threads' allocations block meanwhile, so do not call this while serving
-/// clients.
+/// Returns freed memory to the kernel. That takes about 10 ms for 64 MiB, and locks one of glibc's arenas after the other.
+/// While clients are served, call this only at rest.
 pub fn trim() {
     // the heap of an embedded broker is its host's
     if corqtt_port::threads::is_embedded() {

@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 
 use corqtt_port::files::files;
 use corqtt_port::integrity::{BitMender, Scan, SyncMark, damaged, unreadable};
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::names::numbered;
@@ -79,18 +81,21 @@ pub(super) fn is_too_long(database: &Path, unflushed_bytes: u64, lacks_room: boo
     bytes >= LONG_BYTES_MIN && files().free_bytes(database).is_some_and(is_scarce)
 }
 
-/// Replaces the journals of a closed database, whose rows are all in table files, with an empty one.
-pub(super) fn begin_anew(database: &Path) -> io::Result<()> {
+/// Replaces the journals of a closed database, whose rows are all in table files, with an empty one. Returns the deleted files,
+/// whose room is free once they are closed.
+pub(super) fn begin_anew(database: &Path) -> io::Result<Vec<File>> {
     let journals = all(database)?;
     let number = journals.last().map_or(0, |(newest, _)| newest + 1);
     File::create(database.join(format!("{number}.jnl")))?.sync_all()?;
     File::open(database)?.sync_all()?;
     // oldest first: without the newer ones, an old journal could bring back deleted rows
+    let mut deleted = Vec::new();
     for (_, path) in journals {
+        deleted.extend(File::open(&path).ok());
         std::fs::remove_file(path)?;
         File::open(database)?.sync_all()?;
     }
-    Ok(())
+    Ok(deleted)
 }
 
 /// Cuts the torn end off the newest journal, and tries to save that end in a file beside it. `synced` says that the
@@ -250,10 +255,13 @@ fn written_bytes(journal: &File) -> io::Result<u64> {
     let mut buffer = vec![0; READ_BYTES];
     while end > 0 {
         let start = end.saturating_sub(READ_BYTES as u64);
-        let part = &mut buffer[..(end - start) as usize];
-        journal.read_exact_at(part, start)?;
-        if let Some(last) = part.iter().rposition(|byte| *byte != 0) {
-            return Ok(start + last as u64 + 1);
+        // most of those zeros are a hole, which need not be read
+        if seek(journal, SeekFrom::Data(start)) != Err(Errno::NXIO) {
+            let part = &mut buffer[..(end - start) as usize];
+            journal.read_exact_at(part, start)?;
+            if let Some(last) = part.iter().rposition(|byte| *byte != 0) {
+                return Ok(start + last as u64 + 1);
+            }
         }
         end = start;
     }

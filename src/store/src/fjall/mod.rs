@@ -3,8 +3,11 @@
 //! the journal's end is cut off before the database is opened.
 
 mod files;
+mod image;
 mod journal;
+mod leftovers;
 mod names;
+mod options;
 mod pressure;
 mod reclaim;
 mod renewal;
@@ -19,13 +22,8 @@ use std::time::{Duration, Instant};
 use corqtt_platform::page_cache::forget_unwritten;
 use corqtt_port::integrity::{DamageFlag, Scan, SyncMark, damaged};
 use corqtt_port::locks::{read_lock, write_lock};
-use fjall::compaction::Leveled;
-use fjall::config::{FilterPolicy, PartitioningPolicy, PinningPolicy};
-use fjall::{
-    AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions,
-    PersistMode,
-};
-use lsm_tree::Guard;
+use fjall::{AbstractTree, CompressionType, Database, Keyspace, PersistMode};
+use lsm_tree::{Guard, Memtable};
 
 use super::budget::{Budget, EngineOptions};
 use super::engine::{
@@ -33,7 +31,9 @@ use super::engine::{
     SpanRows, Table, Walk, note_damage, probe,
 };
 pub(crate) use files::verify;
+use leftovers::Leftovers;
 pub(crate) use names::DIRECTORY;
+use options::table_options;
 use pressure::Pressure;
 use reclaim::{BULK_TABLES, Reclaimer, are_flushed, copied_bytes};
 use renewal::Renewal;
@@ -49,23 +49,14 @@ const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 /// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
 /// more failure is fatal.
 const POISONINGS_MAX: u32 = 5;
-/// A value of a bulk table lies in a blob file from this size on.
-const BLOB_BYTES_MIN: u32 = 256;
-/// A blob file is rewritten once this part of it is deleted, which keeps the files below 1.5 times their live rows.
-const STALE_PART: f32 = 0.3;
-/// One compaction rewrites this part of such files, rounded down. It holds up the other compactions, and needs room for its copies.
-const REWRITTEN_PART: f32 = 0.34;
-/// So the two stale files that no compaction takes are small.
-const BLOB_FILE_BYTES: u64 = 16 << 20;
-/// The size of the files with the keys of tables that grow with the queues. A flush has few keys, but of all queues, so
-/// every few flushes the whole first level is rewritten. That level has four such files.
-const BULK_FILE_BYTES: u64 = 1 << 20;
 /// fjall does not say which journal it writes.
 const JOURNALS_LISTED_EVERY: Duration = Duration::from_millis(100);
 /// The journals and the free space are measured after commits of so many bytes.
 const MEASURED_EVERY_BYTES: usize = 256 << 10;
 /// How long the flushes before a new journal may take. The old journal goes on if they take longer.
 const NEW_JOURNAL_PATIENCE: Duration = Duration::from_secs(10);
+/// An engine at rest flushes larger memtables in the background before it begins a new journal.
+const AWAITED_FLUSH_BYTES_MAX: u64 = 1 << 20;
 /// How long a commit waits for compactions that free room. They go on in the background if they take longer.
 const ROOM_PATIENCE: Duration = Duration::from_secs(3);
 /// Table files are verified before each open up to this size, and beyond it after crashes.
@@ -182,35 +173,6 @@ fn is_damage(error: &fjall::Error) -> bool {
     }
 }
 
-/// The options of a table, which are fixed when it is created.
-fn table_options(table: Table) -> KeyspaceCreateOptions {
-    let mut options = KeyspaceCreateOptions::default();
-    if BULK_TABLES.contains(&table) || table == Table::References {
-        // nothing that grows with the number of rows stays in memory
-        let compaction = Leveled::default().with_table_target_size(BULK_FILE_BYTES);
-        options = options
-            .compaction_strategy(Arc::new(compaction))
-            .index_block_partitioning_policy(PartitioningPolicy::all(true))
-            .filter_block_partitioning_policy(PartitioningPolicy::all(true))
-            .index_block_pinning_policy(PinningPolicy::all(false))
-            .filter_block_pinning_policy(PinningPolicy::all(false));
-    }
-    if BULK_TABLES.contains(&table) {
-        let blobs = KvSeparationOptions::default()
-            .separation_threshold(BLOB_BYTES_MIN)
-            .staleness_threshold(STALE_PART)
-            .age_cutoff(REWRITTEN_PART)
-            .file_target_size(BLOB_FILE_BYTES)
-            .compression(CompressionType::None);
-        options = options.with_kv_separation(Some(blobs));
-    }
-    if table == Table::Chunks {
-        // chunks are only read by range
-        options = options.filter_policy(FilterPolicy::disabled());
-    }
-    options
-}
-
 struct Open {
     keyspaces: Vec<Keyspace>,
     database: Database,
@@ -218,6 +180,8 @@ struct Open {
     /// The newest journal that is known, and the lowest number that its next batch can have.
     written: [u64; 2],
     listed_at: Instant,
+    /// The memtables that are flushed ahead of a new journal; empty unless one is being prepared.
+    sealed: Vec<Arc<Memtable>>,
 }
 
 impl Open {
@@ -235,11 +199,17 @@ impl Open {
         Ok(())
     }
 
+    fn active_memtables(&self) -> impl Iterator<Item = Arc<Memtable>> {
+        (self.keyspaces.iter()).map(|keyspace| keyspace.tree.active_memtable())
+    }
+
+    fn begin_flush(&self) -> fjall::Result<()> {
+        (self.keyspaces.iter()).try_for_each(|keyspace| keyspace.rotate_memtable().map(drop))
+    }
+
     /// Moves all rows from the journals into table files. Returns false if that takes too long.
     fn flush(&self) -> fjall::Result<bool> {
-        for keyspace in &self.keyspaces {
-            keyspace.rotate_memtable()?;
-        }
+        self.begin_flush()?;
         let deadline = Instant::now() + NEW_JOURNAL_PATIENCE;
         while !are_flushed(&self.keyspaces) && Instant::now() < deadline {
             // this fails if a flush has
@@ -377,7 +347,7 @@ impl Fjall {
         let directory = self.directory.join(DIRECTORY);
         let unflushed_bytes = self.opened()?.database.write_buffer_size();
         match self.can_close() && journal::is_too_long(&directory, unflushed_bytes, lacks_room) {
-            true => self.renew_journal(),
+            true => self.renew_journal().map(drop),
             false => Ok(()),
         }
     }
@@ -388,29 +358,55 @@ impl Fjall {
     }
 
     fn is_renewal_due(&self) -> bool {
-        let is_due = |open: &Open| self.renewal.is_due(open.table_bytes());
+        let is_due =
+            |open: &Open| !open.sealed.is_empty() || self.renewal.is_due(open.table_bytes());
         self.open.as_ref().is_some_and(is_due) && self.can_close()
     }
 
+    /// Takes the next step towards a new journal at rest. No step waits for a large flush or for a compaction.
+    fn step_renewal(&mut self) -> Result<()> {
+        let open = self.open.as_mut().ok_or_else(closed)?;
+        let active_bytes: u64 = open.active_memtables().map(|active| active.size()).sum();
+        if active_bytes <= AWAITED_FLUSH_BYTES_MAX {
+            if are_flushed(&open.keyspaces) && open.database.active_compactions() == 0 {
+                self.renew_journal()?.free_in_background();
+            }
+        } else if open.sealed.is_empty() {
+            open.sealed = open.active_memtables().collect();
+            open.begin_flush().map_err(|error| self.failed(error))?;
+        } else {
+            // the load is back
+            open.sealed.clear();
+        }
+        Ok(())
+    }
+
     /// Begins an empty journal. Only a closed database can do that.
-    fn renew_journal(&mut self) -> Result<()> {
+    fn renew_journal(&mut self) -> Result<Leftovers> {
         let directory = self.directory.join(DIRECTORY);
         let flushed = self.opened()?.flush();
         // an attempt that fails is not repeated at once
         self.renewal.handle_renewed(self.opened()?.table_bytes());
-        if !flushed.map_err(|error| self.failed(error))? {
-            return Ok(());
+        let is_flushed = flushed.map_err(|error| self.failed(error))?;
+        let old = self.open.as_mut().ok_or_else(closed)?;
+        let mut leftovers = Leftovers {
+            memtables: std::mem::take(&mut old.sealed),
+            cache: Some(old.keyspaces[0].tree.tree_config().cache.clone()),
+            journals: Vec::new(),
+        };
+        if !is_flushed {
+            return Ok(leftovers);
         }
         // readers wait for the lock
         let mut keyspaces = write_lock(&self.shared.keyspaces);
         self.revoker.revoke();
         keyspaces.clear();
         self.open = None;
-        journal::begin_anew(&directory)?;
+        leftovers.journals = journal::begin_anew(&directory)?;
         let open = note_damage(&self.shared.flag, open(&self.directory, self.budget.into()))?;
         keyspaces.clone_from(&self.open.insert(open).keyspaces);
         self.reclaimer.forget_progress();
-        Ok(())
+        Ok(leftovers)
     }
 
     fn disk_free_bytes(&self) -> u64 {
@@ -461,16 +457,16 @@ impl Fjall {
 
 fn open(directory: &Path, options: EngineOptions) -> Result<Open> {
     let (directory, budget) = (directory.join(DIRECTORY), options.budget);
-    let (mut written, is_new) = ([0; 2], !directory.exists());
-    if !is_new {
-        let table_bytes_max = if options.checks {
-            u64::MAX
-        } else {
-            VERIFIED_AHEAD_BYTES
-        };
-        files::verify_before_open(&directory, table_bytes_max)?;
-        written = journal::recover(&directory, options.synced)?;
+    if !directory.exists() {
+        image::create(&directory)?;
     }
+    let table_bytes_max = if options.checks {
+        u64::MAX
+    } else {
+        VERIFIED_AHEAD_BYTES
+    };
+    files::verify_before_open(&directory, table_bytes_max)?;
+    let written = journal::recover(&directory, options.synced)?;
     let named = |error: fjall::Error| match is_damage(&error) {
         true => damaged(&directory, &error.to_string()).into(),
         false => EngineError::from(error),
@@ -487,7 +483,7 @@ fn open(directory: &Path, options: EngineOptions) -> Result<Open> {
     let missing = Table::ALL
         .into_iter()
         .find(|table| !database.keyspace_exists(table.name()));
-    if let Some(table) = missing.filter(|_| !is_new)
+    if let Some(table) = missing
         && (table < Table::Queues
             || database.keyspace_count() > table as usize
             || SyncMark::read(&directory) > [0; 2])
@@ -509,6 +505,7 @@ fn open(directory: &Path, options: EngineOptions) -> Result<Open> {
         mark,
         written,
         listed_at: Instant::now(),
+        sealed: Vec::new(),
     })
 }
 
@@ -741,10 +738,13 @@ impl Engine for Fjall {
 
     fn reclaim_space(&mut self) -> Result<()> {
         if self.is_renewal_due() {
-            self.renew_journal()?;
-            corqtt_platform::memory::trim();
+            self.step_renewal()?;
         }
         self.limit_journal(false)?;
+        // a compaction would keep the database open
+        if self.is_renewal_due() {
+            return Ok(());
+        }
         let open = self.open.as_ref().ok_or_else(closed)?;
         match self.reclaimer.step(&open.database, &open.keyspaces) {
             // the next commit fails too, and finds out why

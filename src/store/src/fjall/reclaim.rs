@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use corqtt_port::integrity::{DamageFlag, Scan};
 use fjall::{AbstractTree, Database, Keyspace, PersistMode};
 
+use super::leftovers::Leftovers;
 use crate::engine::{Row, Table};
 use crate::idle::{self, Idleness};
 use crate::reserve::{RESERVE_BYTES, Reserve, garbage_bytes_min};
@@ -230,7 +231,7 @@ impl Reclaimer {
         self.has_warned &= again.is_none();
         self.left.extend(again);
         if self.left.is_empty() && self.idleness.is_idle() {
-            corqtt_platform::memory::trim();
+            Leftovers::default().free_in_background();
         }
         release_files(database, keyspaces)
     }
@@ -345,7 +346,7 @@ pub(super) fn compact_all(database: &Database, keyspaces: &[Keyspace]) -> fjall:
 mod tests {
     use super::*;
     use crate::budget::Budget;
-    use crate::engine::{Engine, EngineError};
+    use crate::engine::{Engine, EngineError, Rows};
     use crate::fjall::Fjall;
 
     fn commit(engine: &mut Fjall) -> Result<(), EngineError> {
@@ -406,6 +407,50 @@ mod tests {
         engine.reclaimer.skip_compaction(table);
         change_bodies(&mut engine, 40..41, false);
         assert_frees_all_bodies(&mut engine);
+    }
+
+    /// Writes more than a renewal flushes at once.
+    fn write_body(engine: &mut Fjall, key: u8) {
+        let (key, body) = ([key], vec![7; 2 << 20]);
+        let mut rows = std::iter::once((Table::Bodies, &key[..], Some(&body[..])));
+        engine.commit(&mut rows, false).expect("there is room");
+    }
+
+    #[test]
+    fn commits_go_on_during_the_flush_before_a_new_journal() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut engine = open(directory.path());
+        let has_journal = |name| directory.path().join("fjall").join(name).exists();
+        write_body(&mut engine, 1);
+        let tree =
+            (engine.opened().expect("it is open").keyspaces[Table::Bodies as usize].tree).clone();
+        let stalled_flush = tree.get_flush_lock();
+        engine.step_renewal().expect("there is room");
+        engine.reclaim_space().expect("there is room");
+        commit(&mut engine).expect("there is room");
+        assert!(engine.is_renewal_due() && has_journal("0.jnl"));
+        drop(stalled_flush);
+        drop(tree);
+
+        until(|| {
+            engine.reclaim_space().expect("there is room");
+            has_journal("1.jnl")
+        });
+        assert!(!engine.is_renewal_due() && !has_journal("0.jnl"));
+        let body = engine.get(Table::Bodies, &[1]).expect("it is intact");
+        assert_eq!(body.map(|body| body.len()), Some(2 << 20));
+    }
+
+    #[test]
+    fn a_new_journal_is_given_up_when_the_load_is_back() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut engine = open(directory.path());
+        write_body(&mut engine, 1);
+        engine.step_renewal().expect("there is room");
+        write_body(&mut engine, 2);
+        engine.reclaim_space().expect("there is room");
+        assert!(!engine.is_renewal_due());
+        assert!(directory.path().join("fjall/0.jnl").exists());
     }
 
     #[test]
