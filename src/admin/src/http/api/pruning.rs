@@ -21,7 +21,7 @@ use crate::http::sources::Sources;
 pub(super) const EXAMPLES_MAX: usize = 10;
 /// How long one request goes on deleting. Together with the wait for its last step, that is within a peer's patience.
 const WORK_TIME: Duration = Duration::from_secs(4);
-/// The least time from one deleting step to the next, which keeps the cluster's log and links free for clients.
+/// In a cluster, the least time from one deleting step to the next, which keeps its log and links free for clients.
 const STEP_PERIOD: Duration = Duration::from_millis(20);
 
 /// The answer to one request.
@@ -84,22 +84,27 @@ pub(crate) struct Gaps {
 pub(super) struct Pace {
     ends_at: Instant,
     next_step_at: Instant,
+    period: Duration,
 }
 
 impl Pace {
-    pub(super) fn begin() -> Self {
+    pub(super) fn begin(sources: &Sources) -> Self {
         let now = Instant::now();
         Self {
             ends_at: now + WORK_TIME,
             next_step_at: now,
+            period: (sources.cluster.as_ref()).map_or(Duration::ZERO, |_| STEP_PERIOD),
         }
     }
 
     /// Waits after a step that has deleted something. Returns false if the request's time is over.
     pub(super) async fn wait_for_next_step(&mut self) -> bool {
-        sleep_until(self.next_step_at).await;
+        // the timer would round even a past instant up to its next tick
+        if Instant::now() < self.next_step_at {
+            sleep_until(self.next_step_at).await;
+        }
         let now = Instant::now();
-        self.next_step_at = now + STEP_PERIOD;
+        self.next_step_at = now + self.period;
         now < self.ends_at
     }
 }

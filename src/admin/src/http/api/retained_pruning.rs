@@ -172,7 +172,7 @@ async fn delete(
     first: &RetainedPruning,
     pruned: &mut NodePruned,
 ) -> Result<bool, Failure> {
-    let mut pace = Pace::begin();
+    let mut pace = Pace::begin(sources);
     for shard in 0..sources.shards.count() {
         let mut next = Some(Cursor::new());
         while let Some(cursor) = next {

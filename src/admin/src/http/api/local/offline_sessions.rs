@@ -176,7 +176,7 @@ async fn end(
     criteria: &Criteria,
     pruned: &mut NodePruned,
 ) -> Result<bool, Failure> {
-    let (pruning, mut pace) = (criteria.for_shards(sources, true)?, Pace::begin());
+    let (pruning, mut pace) = (criteria.for_shards(sources, true)?, Pace::begin(sources));
     let mut moving = 0;
     for shard in 0..sources.shards.count() {
         let mut next = Some(0);
