@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The user properties in which the broker names a message's publisher, and the topics that get them.
 
-use corqtt_codec::{TopicFilter, TopicName, namespace, replace_user_properties};
+use corqtt_codec::{FilterSet, TopicName, namespace, replace_user_properties};
 use corqtt_port::auth::{LoginKey, Owner, Proof};
 
 const CLIENT_ID_PROPERTY: &str = "corqtt-client-id";
@@ -62,14 +62,16 @@ impl<'a> PublisherNames<'a> {
 
 /// The filters of `mqtt.publisher-names`. Each selects its topics in all tenants, unless it begins with `$tenants/`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NamedTopics(Vec<Selector>);
+pub struct NamedTopics {
+    selectors: Vec<Selector>,
+    in_all_tenants: FilterSet,
+    qualified: FilterSet,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Selector {
     filter: String,
     is_qualified: bool,
-    /// The length of the filter's leading text, which every matching topic has.
-    literal_bytes: usize,
 }
 
 impl NamedTopics {
@@ -78,30 +80,34 @@ impl NamedTopics {
     pub fn new(filters: &[String]) -> Self {
         let selector = |written: &String| {
             let qualified = namespace::qualify_across(written);
-            let is_qualified = qualified.is_some();
-            let filter = qualified.unwrap_or_else(|| written.clone());
-            // `a/#` also matches `a`
-            let first_wildcard = filter.find(['+', '#']).map(|at| at.saturating_sub(1));
             Selector {
-                literal_bytes: first_wildcard.unwrap_or(filter.len()),
-                filter,
-                is_qualified,
+                is_qualified: qualified.is_some(),
+                filter: qualified.unwrap_or_else(|| written.clone()),
             }
         };
-        Self(filters.iter().map(selector).collect())
+        let selectors = Vec::from_iter(filters.iter().map(selector));
+        let [in_all_tenants, qualified] = [false, true].map(|is_qualified| {
+            let own = (selectors.iter()).filter(|each| each.is_qualified == is_qualified);
+            FilterSet::new(own.map(|each| &each.filter))
+        });
+        Self {
+            selectors,
+            in_all_tenants,
+            qualified,
+        }
     }
 
     #[inline]
     pub(crate) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.selectors.is_empty()
     }
 
     /// `topic` is qualified.
     #[inline]
     pub(crate) fn selects(&self, topic: &str) -> bool {
         let (_, written) = namespace::split_topic(topic);
-        let mut selectors = self.0.iter();
-        selectors.any(|each| each.matches(if each.is_qualified { topic } else { written }))
+        self.in_all_tenants.matches(TopicName::trusted(written))
+            || self.qualified.matches(TopicName::trusted(topic))
     }
 
     /// The filters that apply to the clients of a namespace, or to those without one, as they would write them.
@@ -117,27 +123,14 @@ impl NamedTopics {
                 Some(name) => (name == own || name == "+").then(|| rest.to_owned()),
             }
         };
-        self.0.iter().filter_map(in_namespace).collect()
-    }
-}
-
-impl Selector {
-    #[inline]
-    fn matches(&self, topic: &str) -> bool {
-        let (literal, wildcards) = self.filter.as_bytes().split_at(self.literal_bytes);
-        // the usual filters need no walk through the levels
-        match (wildcards, topic.as_bytes().strip_prefix(literal)) {
-            (_, None) => false,
-            (b"", Some(rest)) => rest.is_empty(),
-            (b"#", Some(_)) => !topic.starts_with('$'),
-            (b"/#", Some(rest)) => matches!(rest, [] | [b'/', ..]),
-            _ => TopicFilter::trusted(&self.filter).matches(TopicName::trusted(topic)),
-        }
+        self.selectors.iter().filter_map(in_namespace).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use corqtt_codec::TopicFilter;
+
     use super::*;
 
     #[test]

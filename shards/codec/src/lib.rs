@@ -16,6 +16,7 @@
 mod decode;
 mod encode;
 mod error;
+mod filter_set;
 mod frame;
 mod message;
 pub mod namespace;
@@ -41,6 +42,7 @@ pub use decode::{
 };
 pub use encode::{PublishHeader, SubscribeFiltersBuf, UnsubscribeFiltersBuf, encode, encode_ack};
 pub use error::{DecodeError, ErrorKind};
+pub use filter_set::FilterSet;
 pub use frame::{Frame, PACKET_BYTES_MAX, any_frame_len, frame, frame_len, frame_of, packet_type};
 pub use message::{EXPIRES_AT_ONCE, Message, MessageId, MessageRef, Payload, expires_at_ms};
 pub use namespace::SHARE_PREFIX;

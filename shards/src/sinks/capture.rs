@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_codec::{FilterSet, TopicName};
 use smallvec::SmallVec;
 
 use super::queue_topic;
@@ -20,7 +20,7 @@ const AHEAD_MAX: u64 = 1 << 19;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capture {
     topic: Arc<str>,
-    filters: Arc<[String]>,
+    filters: Arc<FilterSet>,
     reads_username: bool,
 }
 
@@ -30,7 +30,7 @@ impl Capture {
     pub fn new(client_id: &str, filters: &[String]) -> Option<Self> {
         Some(Self {
             topic: queue_topic(client_id)?.into(),
-            filters: filters.into(),
+            filters: FilterSet::new(filters).into(),
             reads_username: false,
         })
     }
@@ -45,8 +45,7 @@ impl Capture {
     }
 
     fn selects(&self, topic: TopicName<'_>) -> bool {
-        let mut filters = self.filters.iter();
-        filters.any(|filter| TopicFilter::trusted(filter).matches(topic))
+        self.filters.matches(topic)
     }
 }
 

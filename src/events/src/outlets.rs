@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{TopicFilter, TopicName, namespace};
+use corqtt_codec::{FilterSet, TopicName, namespace};
 use corqtt_port::bridge::{Event, Kind};
 use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_settings::{EventName, Selection};
@@ -18,6 +18,7 @@ pub(super) const PRESENCE: [EventName; 2] = [EventName::Connected, EventName::Di
 pub(super) struct SelectingOutlet {
     output: Arc<Output>,
     selection: Selection,
+    topics: FilterSet,
     webhook: Option<Arc<Webhook>>,
 }
 
@@ -32,14 +33,17 @@ impl SelectingOutlet {
         Box::new(Self {
             output,
             selection,
+            topics: FilterSet::default(),
             webhook: None,
         })
     }
 
     pub(super) fn of_webhook(webhook: Arc<Webhook>) -> Box<dyn Outlet> {
+        let selection = webhook.endpoint().settings().selection.clone();
         Box::new(Self {
             output: webhook.health().metrics().output().clone(),
-            selection: webhook.endpoint().settings().selection.clone(),
+            topics: FilterSet::new(&selection.topics),
+            selection,
             webhook: Some(webhook),
         })
     }
@@ -51,14 +55,12 @@ impl Outlet for SelectingOutlet {
     }
 
     fn takes_topic(&self, topic: &str) -> bool {
-        let (filters, (own, topic)) = (&self.selection.topics, namespace::split_topic(topic));
-        let matches =
-            |filter: &String| TopicFilter::trusted(filter).matches(TopicName::trusted(topic));
+        let (own, topic) = namespace::split_topic(topic);
         // clients write below `$SYS` only the states of bridges
         self.selection.events.contains(&EventName::Publish)
             && self.selection.covers(own)
             && !topic.starts_with("$SYS/")
-            && (filters.is_empty() || filters.iter().any(matches))
+            && (self.topics.is_empty() || self.topics.matches(TopicName::trusted(topic)))
     }
 
     fn takes(&self, event: &Event<'_>) -> bool {

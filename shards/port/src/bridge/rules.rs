@@ -1,25 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The bridge's `rules`: which topics and filters are sent.
 
+use corqtt_codec::FilterSet;
+
 /// A list of rules; an empty list takes everything.
 ///
 /// A rule is compared level by level. Unlike in an MQTT filter, its wildcards match a leading `$`, and it also takes
 /// everything below its last level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rules(Vec<Rule>);
-
-/// One rule without a trailing `/#`, which every rule implies. The rule is split so that most topics that do not match cost
-/// one integer comparison, and most other topics one `memcmp`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Rule {
-    /// The rule up to its first `+`.
-    literal: Box<[u8]>,
-    /// The rule from its first `+` on.
-    rest: Box<[u8]>,
-    /// The first eight bytes of `literal`. `head_mask` masks out the bytes that a shorter `literal` lacks.
-    head: u64,
-    head_mask: u64,
-}
+pub struct Rules(FilterSet);
 
 impl Rules {
     /// Builds the list. Each rule must pass [`Self::is_valid`].
@@ -29,7 +18,8 @@ impl Rules {
         if rules.clone().any(|rule| rule == "#") {
             return Self::default();
         }
-        Self(rules.map(Rule::new).collect())
+        let with_all_below = |rule: &str| format!("{}/#", rule.strip_suffix("/#").unwrap_or(rule));
+        Self(FilterSet::new(rules.map(with_all_below)))
     }
 
     /// Whether each wildcard of `rule` is a level of its own, and `#` is the last one.
@@ -43,44 +33,7 @@ impl Rules {
     #[inline]
     #[must_use]
     pub fn take(&self, name: &str) -> bool {
-        let name = name.as_bytes();
-        let head = name.first_chunk().map(|head| u64::from_le_bytes(*head));
-        let may_take = |rule: &Rule| head.is_none_or(|head| head & rule.head_mask == rule.head);
-        self.0.is_empty() || self.0.iter().any(|rule| may_take(rule) && rule.takes(name))
-    }
-}
-
-impl Rule {
-    fn new(rule: &str) -> Self {
-        let rule = rule.strip_suffix("/#").unwrap_or(rule);
-        let (literal, rest) = rule.split_at(rule.find('+').unwrap_or(rule.len()));
-        let (mut head, mut head_mask) = ([0; 8], [0; 8]);
-        for (at, byte) in literal.bytes().take(8).enumerate() {
-            (head[at], head_mask[at]) = (byte, u8::MAX);
-        }
-        Self {
-            literal: literal.as_bytes().into(),
-            rest: rest.as_bytes().into(),
-            head: u64::from_le_bytes(head),
-            head_mask: u64::from_le_bytes(head_mask),
-        }
-    }
-
-    fn takes(&self, name: &[u8]) -> bool {
-        let Some(mut name) = name.strip_prefix(&*self.literal) else {
-            return false;
-        };
-        for &expected in &self.rest {
-            name = match name {
-                _ if expected == b'+' => {
-                    let level = name.iter().take_while(|byte| **byte != b'/').count();
-                    &name[level..]
-                }
-                [first, rest @ ..] if *first == expected => rest,
-                _ => return false,
-            };
-        }
-        matches!(name, [] | [b'/', ..])
+        self.0.is_empty() || self.0.matches_text(name)
     }
 }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Routes: which Kafka topic a publish goes to, and with which key and value.
 
-use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_codec::{FilterSet, TopicName};
 use corqtt_port::bridge::{Action, Entry};
 
 /// The routes of the file, and the topic of everything that takes none.
@@ -9,6 +9,7 @@ use corqtt_port::bridge::{Action, Entry};
 pub(super) struct Routes {
     pub(super) default_topic: String,
     routes: Vec<Route>,
+    filters: FilterSet,
 }
 
 #[derive(Debug)]
@@ -30,9 +31,10 @@ pub(super) enum Value {
 }
 
 impl Routes {
-    pub(super) const fn new(default_topic: String, routes: Vec<Route>) -> Self {
+    pub(super) fn new(default_topic: String, routes: Vec<Route>) -> Self {
         Self {
             default_topic,
+            filters: FilterSet::new(routes.iter().map(|route| &route.filter)),
             routes,
         }
     }
@@ -58,8 +60,8 @@ impl Routes {
     /// The first route that matches a valid MQTT topic name.
     #[inline]
     pub(super) fn find_for(&self, topic: &str) -> Option<&Route> {
-        let mut routes = self.routes.iter();
-        routes.find(|route| TopicFilter::trusted(&route.filter).matches(TopicName::trusted(topic)))
+        self.routes
+            .get(self.filters.first_match(TopicName::trusted(topic))?)
     }
 }
 
