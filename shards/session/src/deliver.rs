@@ -14,7 +14,9 @@ mod spool;
 
 use std::sync::Arc;
 
-use corqtt_codec::{MessageRef, PACKET_BYTES_MAX, PacketId, PublishHeader, QoS, TopicName};
+use corqtt_codec::{
+    MessageId, MessageRef, PACKET_BYTES_MAX, PacketId, PublishHeader, QoS, TopicName,
+};
 
 pub(crate) use self::inflight::Flight;
 use self::inflight::Step;
@@ -95,7 +97,7 @@ impl Extra {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn of(grant: &Grant<'_>) -> Self {
         Self {
             ids: (!grant.ids.is_empty()).then(|| HeldIds::new(grant.ids.into())),
@@ -279,7 +281,7 @@ impl Session {
 
     /// Assigns the next sequence number to a message and, in a durable session, records the message for the store. Returns
     /// the sequence number, or 0 if a durable session does not store the message.
-    #[inline]
+    #[inline(always)]
     fn note_enqueued(&mut self, outgoing: &mut Outgoing<'_>, grant: &Grant<'_>, qos: QoS) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
@@ -287,6 +289,18 @@ impl Session {
             // sequence number 0 keeps a message that is not stored out of the journal
             return if self.durable { 0 } else { seq };
         };
+        self.journal_enqueued((seq, id), outgoing, grant, qos);
+        seq
+    }
+
+    #[inline(never)]
+    fn journal_enqueued(
+        &mut self,
+        (seq, id): (u64, MessageId),
+        outgoing: &mut Outgoing<'_>,
+        grant: &Grant<'_>,
+        qos: QoS,
+    ) {
         // the session and the store share one copy of the message
         let message = outgoing.share();
         if let Some(journal) = self.journal() {
@@ -298,7 +312,6 @@ impl Session {
             };
             journal.enqueued(seq, id, message, delivery);
         }
-        seq
     }
 
     #[inline(always)]

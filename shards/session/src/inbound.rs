@@ -437,7 +437,7 @@ impl Session {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn write_ack(&mut self, ack: PublishAck, out: &mut Output) {
         // section 4.9 of 5.0: a message counts against Receive Maximum until PUBACK, PUBCOMP, or a PUBREC with an error
         let is_refusal = ack.packet_type == PUBREC && ack.reason.is_error() && self.version.is_v5();

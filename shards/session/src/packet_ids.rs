@@ -118,29 +118,44 @@ impl<T> PacketIds<T> {
     }
 
     /// Appends an entry. No live entry may have the same id.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, id: PacketId, entry: T) {
         debug_assert!(!self.contains(id));
-        if self.slots.len() > 64 && self.slots.len() > 2 * self.live {
-            self.compact();
-        }
-        if let Some(index) = &mut self.index {
-            let position = index.gone.wrapping_add(self.slots.len() as u32);
-            index.positions.insert(id, position);
-        } else if let Some((last, _)) = self.slots.back()
-            && (next_id(*last) != id || self.slots.len() >= 65_535)
-        {
-            // the ids are no longer consecutive: index the existing slots, then the new entry
-            let mut index = Box::<Index>::default();
-            index.number(&self.slots);
-            index.positions.insert(id, self.slots.len() as u32);
-            self.index = Some(index);
+        if self.index.is_some() || self.is_sparse() || !self.is_consecutive(id) {
+            self.index_next(id);
         }
         self.slots.push_back((id, Some(entry)));
         self.live += 1;
         if self.slots.capacity() > SLOTS_FREE {
             self.update_counted_bytes();
         }
+    }
+
+    #[inline(always)]
+    fn is_sparse(&self) -> bool {
+        self.slots.len() > 64 && self.slots.len() > 2 * self.live
+    }
+
+    /// Whether the distance from the first id still gives the position, once `id` is appended.
+    #[inline(always)]
+    fn is_consecutive(&self, id: PacketId) -> bool {
+        let follows = |(last, _): &(PacketId, _)| next_id(*last) == id && self.slots.len() < 65_535;
+        self.slots.back().is_none_or(follows)
+    }
+
+    /// Enters the id that is about to be appended in the index, which is built first if there is none.
+    #[inline(never)]
+    fn index_next(&mut self, id: PacketId) {
+        if self.is_sparse() {
+            self.compact();
+        }
+        let index = self.index.get_or_insert_with(|| {
+            let mut index = Box::<Index>::default();
+            index.number(&self.slots);
+            index
+        });
+        let position = index.gone.wrapping_add(self.slots.len() as u32);
+        index.positions.insert(id, position);
     }
 
     /// Updates the counted memory of the slots and the index.

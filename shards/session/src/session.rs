@@ -599,7 +599,7 @@ impl Session {
     }
 
     /// Records for the store that a message has left the session.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn note_dequeued(&mut self, seq: u64) {
         if let Some(journal) = self.journal() {
             journal.dequeued(seq);

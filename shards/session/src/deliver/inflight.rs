@@ -204,7 +204,7 @@ impl Session {
     }
 
     /// As [`Self::may_begin`]. A shared group's message has been admitted by the member's window, and ignores the subscriber's.
-    #[inline]
+    #[inline(always)]
     pub(super) fn may_begin_granted(&self, grant: &Grant<'_>, limits: &Limits) -> bool {
         (self.has_quota() || grant.group.is_some() && self.unacked < self.receive_maximum)
             && self.may_add(self.outbound.len(), limits)

@@ -320,7 +320,7 @@ impl Shard {
             Some(self.connections.output(connection))
         };
         let slot = &mut self.sessions[session];
-        let before = slot.session.inflight_len();
+        let before = (to.qos > QoS::AtMostOnce).then(|| slot.session.inflight_len());
         let limits = if is_output {
             self.outputs.limits()
         } else if to.is_stored {
@@ -333,8 +333,10 @@ impl Shard {
             .session
             .deliver(outgoing, grant, out, limits, drops, self.now);
         // a queued message counts as in flight if it has its packet id and waits for the store
-        self.metrics
-            .inflight_changed(before, slot.session.inflight_len());
+        if let Some(before) = before {
+            self.metrics
+                .inflight_changed(before, slot.session.inflight_len());
+        }
         if delivered == Delivered::Sent {
             self.metrics.count_sent(1);
             slot.activity.sent.add(1);
