@@ -54,3 +54,13 @@ def test_the_jobs_of_format_2_keep_their_order_their_attempts_and_their_letters(
     crew.hire()
     crew.await_done(range(30))
     assert crew.done == [*range(1, 30), 0]
+
+
+def test_a_home_of_format_2_opens_whole(spawn, closing, tmp_path):
+    """Two publishers have taken turns with the jobs 1 to 30."""
+    flags = store_flags("fjall", tmp_path)
+    corqtt("store", "load", "-", *flags, stdin=lzma.decompress(Path(__file__).with_name("home-format-2.xz").read_bytes()))
+    crew = closing(Crew([spawn(conf="mqtt: {shared: {strategy: hash-client}}", arguments=flags, shards=1)], root="jobs"))
+    crew.hire()
+    crew.await_done(range(1, 31))
+    assert sorted(crew.done, key=lambda number: number % 2) == [*range(2, 31, 2), *range(1, 31, 2)]
