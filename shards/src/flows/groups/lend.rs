@@ -194,7 +194,7 @@ impl Shard {
         let ids = ids_of(member, record);
         let grant = member_grant(member.subscription, &ids, filter, outgoing);
         self.deliver(member.session.key(), outgoing, grant, routed);
-        self.begin_queued_job(member);
+        self.finish_handing(member, outgoing);
     }
 
     /// Sends a QoS 2 message to a clean session once its removal from its segment is durable. Another member would otherwise

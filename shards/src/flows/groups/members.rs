@@ -111,16 +111,20 @@ impl Shard {
         routed: &mut Routed,
     ) {
         self.deliver_to_own_queue(member, filter, outgoing, routed);
-        if outgoing.is_transfer() && self.sessions[member.session].session.is_durable() {
+        self.finish_handing(member, outgoing);
+    }
+
+    /// Counts a copy that the store has to write anew. Gives the member's newest message its packet id, if it was queued behind
+    /// messages that wait for a commit.
+    #[inline(always)]
+    pub(super) fn finish_handing(&mut self, member: Member, outgoing: &Outgoing<'_>) {
+        if outgoing.is_transfer()
+            && outgoing.id().is_some()
+            && self.sessions[member.session].session.is_durable()
+        {
             let copies = self.persistence.pager_mut().job_copies_mut();
             copies.add(outgoing.message().size());
         }
-        self.begin_queued_job(member);
-    }
-
-    /// Gives the member's newest message its packet id, if it was queued behind messages that wait for a commit.
-    #[inline(always)]
-    pub(super) fn begin_queued_job(&mut self, member: Member) {
         let state = &mut self.sessions[member.session].session;
         if member.acknowledges() && state.queue_len() > 0 {
             let before = state.inflight_len();
