@@ -227,6 +227,7 @@ def test_a_session_keeps_its_layout_through_a_hand_over_and_an_adoption(tmp_path
     ("pairs", "error"),
     [
         ([{"client": "evse/+kind/+id", "broker": "cp/+id"}], r'broker.yml:\d+.*"cp/\+id" lacks \+kind'),
+        ([{"client": "state", "broker": "cp/%c/state"}], r"write \+NAME for a level"),
         ([{"client": "evse/+id"}], "a pair needs both client and broker"),
         ([*PAIRS, {"client": "evse/meter/+id", "broker": "meters/+id"}], "a topic can match both"),
     ],

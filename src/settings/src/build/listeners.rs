@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use corqtt_codec::Rewrites;
 
 use super::Builder;
+use super::mqtt::has_placeholder;
 use crate::choices::{AuthSource, AuthWay, CertificateTenant, CertificateUser, ListenerKind};
 use crate::error::Problem;
 use crate::layers::{Origin, Values};
@@ -301,6 +302,11 @@ impl Builder<'_> {
                 self.problems.push(origin.problem(text));
                 continue;
             };
+            if has_placeholder(&client) || has_placeholder(&broker) {
+                let text = "a pattern has no *, %u, %c or {NAME}; write +NAME for a level that varies, in both patterns";
+                self.problems.push(origin.problem(text));
+                continue;
+            }
             let refused = rewrites.add(&client, &broker).err();
             self.problems.extend(refused.map(|why| origin.problem(why)));
         }

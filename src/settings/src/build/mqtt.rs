@@ -4,6 +4,7 @@
 use corqtt_shards::MqttSettings;
 
 use super::Builder;
+use crate::value::read_bool;
 use crate::view::View;
 use crate::{Limit, LimitSettings, StorageSettings, StorageSync, StorageWay};
 
@@ -16,6 +17,16 @@ impl Builder<'_> {
         mqtt.session.store_lags = storage.sync != StorageSync::Always
             && matches!(storage.way, StorageWay::Redb | StorageWay::Fjall);
         self.add_single_groups(&mut mqtt.groups);
+        let names = "mqtt.publisher-names";
+        let filters = self.values.texts(names);
+        // a filter that matches nothing leaves the names forgeable
+        if filters
+            .iter()
+            .any(|filter| is_switch(filter) || has_placeholder(filter))
+        {
+            let text = "takes topic filters with + and #, such as [\"orders/#\"], or [\"#\"] for all topics";
+            self.refuse(names, text);
+        }
         mqtt
     }
 
@@ -32,4 +43,15 @@ impl Builder<'_> {
         }
         limits
     }
+}
+
+fn is_switch(filter: &str) -> bool {
+    filter.len() > 1 && read_bool(filter).is_some()
+}
+
+/// Whether a level is what stands for any text in access rules or in other programs, and is plain text here.
+pub(super) fn has_placeholder(filter: &str) -> bool {
+    filter.split('/').any(|level| {
+        matches!(level, "*" | "%u" | "%c") || level.contains('{') && level.ends_with('}')
+    })
 }
