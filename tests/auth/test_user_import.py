@@ -81,6 +81,7 @@ def test_a_wrong_row_adds_nobody_and_is_named(site, tmp_path):
         ("b,hunter,2,,,,x", "a cell without a column"),
         ("b,hunter2", "it ends before"),
         (",hunter2,,,,", "its username must have"),
+        ("8.61234E+14,,,,,", "a spreadsheet has rounded"),
         ("b\x1b,,,,,", "control character"),
     ]:
         file = saved(tmp_path, f"username,password,random_password,password_hash,roles,tenant\ngood,,,,,\n\n{row}\nlast,,,,,\n")
@@ -119,6 +120,12 @@ def test_an_import_stays_within_its_tenant(site):
     site.api.request("POST", IMPORT, body, tenant="nobody").expect(404)
     site.api.post(IMPORT, body, tenant="acme")
     assert [tenant_of(site, (name, RANDOM)) for name in "ab"] == ["acme", "acme"]
+
+
+def test_ctl_warns_of_a_tenant_that_does_not_exist(site, tmp_path):
+    file = saved(tmp_path, f"username,random_password,tenant\na,{RANDOM},acme\nb,{RANDOM},acne\n")
+    (warning,) = site.ctl.run("users", "import", file).stderr.splitlines()
+    assert "there is no tenant acne" in warning
 
 
 def test_the_users_of_certificates_need_no_password(tenant_site):

@@ -260,6 +260,10 @@ impl Header {
             return Err(format!(
                 "its username must have 1 to {NAME_BYTES_MAX} bytes"
             ));
+        } else if is_rounded_number(name) {
+            return Err(format!(
+                "its username {name} is a number that a spreadsheet has rounded; format that column as text"
+            ));
         } else if !tenant.is_empty() && !namespace::is_name(tenant) {
             return Err(format!(
                 "its tenant is not valid, since {}",
@@ -284,6 +288,11 @@ impl Header {
             },
         })
     }
+}
+
+/// Such as `8.61234E+14`, which was an IMEI.
+fn is_rounded_number(name: &str) -> bool {
+    name.contains("E+") && name.replace(',', ".").parse::<f64>().is_ok()
 }
 
 fn password(chosen: &str, random: &str, hash: &str) -> Result<Option<Password>, &'static str> {

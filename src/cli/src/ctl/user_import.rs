@@ -3,6 +3,7 @@
 //!
 //! The passwords are on the disk before the broker hears of them, so that no failure leaves users whose passwords nobody knows.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -10,15 +11,17 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow};
 use corqtt_auth::passwd::new_secret;
-use corqtt_auth::user_table::{self, Password};
+use corqtt_auth::user_table::{self, Password, Row};
 use corqtt_settings::side_file::read_bytes;
 
 use super::args::ImportOrder;
 use super::context::Context;
-use super::exit::{Exit, may_be_stored};
+use super::exit::{self, Exit, may_be_stored};
 use super::output::tell;
 
 const ROUTE: &str = "/api/v1/auth/import";
+/// Each tenant that is looked for takes a request.
+const CHECKED_TENANTS_MAX: usize = 100;
 
 pub(super) fn run(ctl: &Context, order: &ImportOrder) -> Result<()> {
     let file = order.file.display();
@@ -72,7 +75,21 @@ pub(super) fn run(ctl: &Context, order: &ImportOrder) -> Result<()> {
         0 => {}
         count => text += &format!("; {count} have no password, and need a certificate"),
     }
+    warn_of_unknown_tenants(ctl, &rows);
     ctl.changed(&answer, &text)
+}
+
+/// A user may be added before its tenant, so this is no error.
+fn warn_of_unknown_tenants(ctl: &Context, rows: &[Row]) {
+    let names = BTreeSet::from_iter(rows.iter().filter_map(|row| row.tenant.as_deref()));
+    for name in names.into_iter().take(CHECKED_TENANTS_MAX) {
+        let found = ctl.get_unscoped(&format!("/api/v1/tenants/{name}"));
+        if found.is_err_and(|error| exit::status(&error) == Some(404)) {
+            tell(&format!(
+                "warning: there is no tenant {name}, so its users are refused until you create it"
+            ));
+        }
+    }
 }
 
 /// Never replaces a file, which may hold the only copy of an earlier import's passwords.
