@@ -58,6 +58,7 @@ def test_a_node_that_is_lost_with_its_disk_loses_none_and_doubles_none(new_site,
     shutil.rmtree(site.directory / str(place))
     await_adoption(site.cluster, place)
     await_waiting(site, 5)
+    site.until(lambda: site.api().get(ROUTE)["complete"], "the list no longer misses the adopted node")
     assert site.api().delete(ROUTE, filter="late")["cancelled"] == 5
     verify_once(site, names)
 

@@ -5,6 +5,8 @@ import pytest
 import yaml
 
 from auth.test_publisher_names import CLIENT_ID, FORGED, OF_ANN, OWN, Site, forged, names
+from delayed.schedule import ROUTE
+from harness.broker import ExitedAtStart
 from harness.redis import store_flags
 from harness.transport import listener
 
@@ -37,6 +39,28 @@ def test_a_delay_forges_no_name(users, start):
     assert found == [("meters/1", OWN + OF_ANN)] * 2 + [("other", FORGED)]
     users.api(node).post("/api/v1/mqtt/message", {"topic_name": "$delayed/0/meters/1", "properties": {"user": FORGED}})
     assert names(reader.expect_message()) == [*OWN, (CLIENT_ID, "$bridge:$api")]
+
+
+def test_the_messages_of_one_user_are_cancelled(users, start):
+    node = start("meters/#")
+    for name in ("ann", "bob"):
+        assert users.client(node, name, name).publish("$delayed/3600/meters/1", qos=1).reason == 0
+    api = users.api(node)
+    assert "leave out $delayed/" in api.request("GET", ROUTE, filter="$delayed/#").expect(400)["detail"]
+    assert api.delete(ROUTE, user="ann")["cancelled"] == 1
+    assert [row["username"] for row in api.get(ROUTE)["items"]] == ["bob"]
+
+
+def test_a_check_of_the_rules_judges_the_real_topic(users, start):
+    api, question = users.api(start("meters/#")), {"username": "ann", "action": "publish"}
+    answers = [api.get("/api/v1/auth/check", topic=topic, **question) for topic in ("meters/1", "$delayed/5/meters/1")]
+    assert answers[0]["allowed"] and answers[0] == answers[1]
+
+
+@pytest.mark.parametrize("listed", ["true", "meters/*", "meters/%u/#"])
+def test_a_filter_that_would_name_nobody_is_refused(start, listed):
+    with pytest.raises(ExitedAtStart, match="takes topic filters with"):
+        start(listed)
 
 
 @pytest.mark.full

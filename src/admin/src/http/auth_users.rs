@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use corqtt_auth::{Admin, Edit, EditError, Explanation, NewPassword, NodeRoles};
 use corqtt_codec::TopicFilter;
 use corqtt_shards::Probe;
+use corqtt_shards::delayed::Delay;
 use corqtt_shards::tenants::TenantState;
 use corqtt_topics::acl::Action;
 use serde::{Deserialize, Serialize};
@@ -499,7 +500,12 @@ async fn check_by_body(
 }
 
 async fn check(sources: &Sources, question: AclQuestion) -> Answer<AclDecision> {
-    let (username, client_id, topic) = (question.username, question.client_id, question.topic);
+    let (username, client_id, mut topic) = (question.username, question.client_id, question.topic);
+    // the rules judge a delayed message by its real topic
+    if question.action == "publish" && Delay::is_in(&topic) {
+        let split = Delay::split(&topic).map_err(|why| Failure::bad_request(why.to_string()))?;
+        topic = split.1.into_owned();
+    }
     check_text("username", &username)?;
     check_text("client_id", &client_id)?;
     let (action, subject) = match (question.action.as_str(), TopicFilter::parse(&topic)) {

@@ -311,6 +311,9 @@ pub(super) struct DelayedOrder {
     /// Only the messages of this client id
     #[arg(long, group = "selection")]
     pub(super) client: Option<String>,
+    /// Only the messages of this user
+    #[arg(long, group = "selection")]
+    pub(super) user: Option<String>,
     /// Only this message
     #[arg(long, group = "selection")]
     pub(super) id: Option<String>,

@@ -23,6 +23,7 @@ const MESSAGES: &[Column] = &[
     ("TOPIC", "/topic", plain),
     ("QOS", "/qos", plain),
     ("CLIENT", "/client_id", plain),
+    ("USER", "/username", plain),
     ("PAYLOAD", "/payload", payload),
 ];
 
@@ -30,6 +31,7 @@ pub(super) fn run(ctl: &Context, order: &DelayedOrder) -> Result<()> {
     let selection = [
         ("filter", order.filter.as_deref()),
         ("client", order.client.as_deref()),
+        ("user", order.user.as_deref()),
         ("id", order.id.as_deref()),
     ];
     let path = with_query(ROUTE, &selection);

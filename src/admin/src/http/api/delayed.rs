@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::{Extension, Json};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use corqtt_shards::delayed::Delay;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
@@ -13,18 +14,20 @@ use utoipa::{IntoParams, ToSchema};
 use super::local::delayed::{
     CANCEL_DELAYED, CancelOrder, Criteria, DelayedMessage, LIST_DELAYED, Position,
 };
+use super::peers::members;
 use super::pruning::user_of;
 use super::values::check_filter;
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::Params;
 use crate::http::login::Identity;
 use crate::http::scoped::Scoped;
+use crate::http::sources::Sources;
 
 const LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1000;
 
-/// A message has to meet all of `filter`, `client` and `id` that are given. An unknown parameter is refused, since a mistyped one
-/// would select more.
+/// A message has to meet all of `filter`, `client`, `user` and `id` that are given. An unknown parameter is refused, since a
+/// mistyped one would select more.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
@@ -33,6 +36,8 @@ pub(super) struct Selection {
     filter: Option<String>,
     /// The client id of the publisher.
     client: Option<String>,
+    /// The user name of the publisher.
+    user: Option<String>,
     id: Option<String>,
     /// For GET: the most messages. 100 by default, and at most 1,000.
     limit: Option<usize>,
@@ -46,11 +51,17 @@ pub(super) struct Selection {
 impl Selection {
     fn criteria(&self) -> Result<Criteria, Failure> {
         self.filter.as_deref().map(check_filter).transpose()?;
+        if self.filter.as_deref().is_some_and(Delay::is_in) {
+            return Err(Failure::bad_request(
+                "the filter is for the real topic; leave out $delayed/SECONDS/",
+            ));
+        }
         let wrong = |_| Failure::bad_request("the id is not valid; copy it from the list");
         let id = self.id.as_ref().map(|id| id.parse().map_err(wrong));
         Ok(Criteria {
             filter: self.filter.clone(),
             client: self.client.clone(),
+            user: self.user.clone(),
             id: id.transpose()?,
         })
     }
@@ -97,7 +108,9 @@ pub(super) async fn list(
     let limit = selection.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     // one message more shows whether there are more
     let args = (selection.criteria()?, limit + 1);
+    let adopted = adopted_nodes(&sources);
     let mut gathered = LIST_DELAYED.gather(&sources, &args).await;
+    gathered.missing.retain(|node| !adopted.contains(node));
     let (mut items, mut waiting, mut complete) = (Vec::new(), 0, gathered.missing.is_empty());
     for part in gathered.values() {
         items.extend(part.items);
@@ -119,16 +132,22 @@ pub(super) async fn list(
     }))
 }
 
-/// Cancels delayed messages, and answers when that is durable. At least one of `filter`, `client` and `id` is required.
+/// Cancels delayed messages, and answers when that is durable. At least one of `filter`, `client`, `user` and `id` is required.
 #[utoipa::path(delete, path = "/api/v1/delayed", tag = "messages", params(Scoped, Selection), responses((status = OK, body = CancelledDelayed)))]
 pub(super) async fn cancel(
     Scoped(sources): Scoped,
     identity: Option<Extension<Identity>>,
     Params(selection): Params<Selection>,
 ) -> Answer<CancelledDelayed> {
-    if selection.filter.is_none() && selection.client.is_none() && selection.id.is_none() {
+    let given = [
+        &selection.filter,
+        &selection.client,
+        &selection.user,
+        &selection.id,
+    ];
+    if given.iter().all(|criterion| criterion.is_none()) {
         return Err(Failure::bad_request(
-            "give filter, client or id; the filter # selects all topics that do not begin with $",
+            "give filter, client, user or id; the filter # selects all topics that do not begin with $",
         ));
     } else if selection.limit.is_some() {
         return Err(Failure::bad_request(
@@ -140,7 +159,9 @@ pub(super) async fn cancel(
         resume: selection.positions()?,
         user: user_of(identity),
     };
-    let gathered = CANCEL_DELAYED.gather(&sources, &order).await;
+    let adopted = adopted_nodes(&sources);
+    let mut gathered = CANCEL_DELAYED.gather(&sources, &order).await;
+    gathered.missing.retain(|node| !adopted.contains(node));
     let (mut cancelled, mut complete) = (0, gathered.missing.is_empty());
     let mut positions = BTreeMap::new();
     for (node, part) in gathered.answers {
@@ -155,4 +176,14 @@ pub(super) async fn cancel(
         complete,
         missing_nodes: gathered.missing,
     }))
+}
+
+/// The dead nodes whose messages are on the others now.
+fn adopted_nodes(sources: &Sources) -> Vec<String> {
+    let Some(cluster) = &sources.cluster else {
+        return Vec::new();
+    };
+    let all = members(cluster).into_iter();
+    let adopted = all.filter(|member| member.is_dead && cluster.is_adopted(member.node));
+    adopted.map(|member| member.name.to_string()).collect()
 }

@@ -39,6 +39,7 @@ pub(crate) struct Criteria {
     /// Valid, and not shared.
     pub(crate) filter: Option<String>,
     pub(crate) client: Option<String>,
+    pub(crate) user: Option<String>,
     pub(crate) id: Option<DelayedId>,
 }
 
@@ -48,6 +49,7 @@ impl Criteria {
         let client = namespace::split_id(entry.client_id).1;
         self.id.is_none_or(|id| id == entry.id)
             && self.client.as_ref().is_none_or(|id| id == client)
+            && self.user.as_ref().is_none_or(|name| name == entry.username)
             && (self.filter.as_ref()).is_none_or(|text| TopicFilter::trusted(text).matches(topic))
     }
 }
