@@ -17,6 +17,9 @@ class Link:
         self.is_up = True
         self._delay, self._target = round_trip / 2, (LOOPBACK, target_port)
         self._sockets, self._silenced = [], set()
+        # While this is clear, the connections stall and lose nothing.
+        self.flows = threading.Event()
+        self.flows.set()
         self._listener = socket.create_server(address)
         self.port = self._listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
@@ -30,6 +33,7 @@ class Link:
         self._silenced.update(self._sockets)
 
     def close(self):
+        self.flows.set()
         for each in (self._listener, *self._sockets):
             end(each)
             each.close()
@@ -59,6 +63,7 @@ class Link:
         with contextlib.suppress(OSError):
             for due, data in iter(under_way.get, None):
                 time.sleep(max(0, due - time.monotonic()))
+                self.flows.wait()
                 sink.sendall(data)
         end(sink)
 

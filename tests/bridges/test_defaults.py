@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a bridge does when its settings say little: QoS, client id, wills, and retained messages after a partition."""
 
+import time
+
 import pytest
 import yaml
 
@@ -14,6 +16,8 @@ from harness.broker import SpawnedBroker
 from harness.http import Api
 from harness.ports import free_ports
 from harness.transport import LOOPBACK, listener
+
+SETTLED_SECONDS = 4
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -138,6 +142,47 @@ def test_both_sides_end_with_one_retained_value_after_a_partition(bed, kind, ver
     await_fact(lambda: not [of for of in site.session()["topic_filters"] if of.endswith("/r/both")], "the fetch has ended")
     here.publish("t/end", qos=1)
     assert [topic for topic, _ in until(watcher, "r/end")] == ["r/both", "r/deleted", "r/kept", "r/ours"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("qos", [0, 1])
+def test_changes_that_cross_on_a_stalled_connection_end_with_one_value(bed, kind, qos):
+    remote = bed.broker(kind)
+    link = bed.link(remote)
+    site = bed.site(bridge(link.port, rule("t/#", "both")))
+    here, there = bed.client(site), bed.client(remote)
+    # no metric shows that a new connection no longer counts as the end of an outage
+    time.sleep(SETTLED_SECONDS)
+    link.flows.clear()
+    here.publish("t/a", b"site", qos=qos, retain=True)
+    there.publish("t/a", b"hub", qos=qos, retain=True)
+    there.publish("fence", qos=1)
+    report(site, lambda found: found["queued"] == 1)
+    link.flows.set()
+    report(site, lambda found: found["in"]["messages"] >= 1 and found["queued"] == 0)
+    await_fact(lambda: retained(bed, site, "t/#") == {"t/a": b"site"}, "the site has the remote's value")
+    assert retained(bed, remote, "t/#") == {"t/a": b"site"}
+
+
+@pytest.mark.full
+def test_a_kill_before_the_fetch_leaves_both_sides_with_one_value(bed, kind):
+    remote = bed.broker(kind)
+    link = bed.link(remote, round_trip=0.05)
+    site = bed.site(bridge(link.port, rule("t/#", "both")))
+    link.cut(stays_down=True)
+    report(site, lambda found: found["state"] == "disconnected")
+    bed.client(site).publish("t/a", b"site", qos=1, retain=True)
+    bed.client(remote).publish("t/a", b"hub", qos=1, retain=True)
+    link.is_up = True
+    report(site, lambda found: found["in"]["messages"] >= 1 and found["queued"] == 0)
+    link.cut(stays_down=True)
+    # a commit, which has the bridge's acknowledgements too
+    bed.client(site).publish("other", b"x", qos=1, retain=True)
+    site.kill()
+    site.start()
+    link.is_up = True
+    await_fact(lambda: retained(bed, site, "t/#") == {"t/a": b"site"}, "the site has the remote's value")
+    assert retained(bed, remote, "t/#") == {"t/a": b"site"}
 
 
 @pytest.mark.full

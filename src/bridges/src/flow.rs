@@ -80,6 +80,14 @@ impl Entry {
     }
 }
 
+/// Places in a flow's order of arrival.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    /// Of the oldest message that the flow still has, or else `next`.
+    pub(super) oldest: u64,
+    pub(super) next: u64,
+}
+
 /// The broker that a flow sends to.
 pub(super) struct Target<'a> {
     pub(super) limits: &'a Limits,
@@ -422,6 +430,12 @@ impl Flow {
 
     pub(super) const fn acknowledged(&self) -> u64 {
         self.acknowledged
+    }
+
+    pub(super) fn position(&self) -> Position {
+        let next = self.arrivals + 1;
+        let oldest = self.entries().next().map_or(next, |entry| entry.seq);
+        Position { oldest, next }
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -11,6 +11,7 @@
 mod ack_order;
 mod client;
 mod conflicts;
+mod crossings;
 mod deadlines;
 mod dial;
 mod driver;

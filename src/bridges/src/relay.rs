@@ -144,6 +144,9 @@ impl<'a> Relay<'a> {
             connected_ms: 0,
             is_draining: false,
         };
+        for difference in relay.subscriptions.differences() {
+            relay.conflicts.restore(&difference);
+        }
         relay
             .outbound
             .mapping
@@ -282,6 +285,13 @@ impl<'a> Relay<'a> {
                 .connected(self.settings.endpoints[remote.endpoint].to_string());
             self.publish_local_state("1");
             self.report();
+        }
+        // before the second of two crossing changes is acknowledged
+        for difference in self.conflicts.take_found() {
+            self.subscriptions.record_difference(difference);
+        }
+        if !self.conflicts.are_open() {
+            self.subscriptions.forget_differences();
         }
         for change in self.subscriptions.take_local_changes() {
             self.local.change(&change, self.settings.retain);

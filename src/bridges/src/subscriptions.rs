@@ -14,10 +14,14 @@ use corqtt_codec::{
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use corqtt_shards::RECORD_PREFIX;
 
+use super::conflicts::Difference;
 use super::identity::Identity;
 
 /// The record that the remote has yet to get the retained messages again.
 const OWES_RETAINED: &str = "$SYS/bridge/retained";
+/// Begins the record of a remote topic whose value is to be fetched. QoS 1 says that this broker has deleted its own.
+const DIFFERS: &str = "$SYS/bridge/differs/";
+const DIFFERENCES_MAX: usize = 4096;
 
 /// A SUBSCRIBE, or without a QoS an UNSUBSCRIBE, for one filter.
 #[derive(Debug)]
@@ -90,6 +94,7 @@ pub(super) struct Subscriptions {
     prefixes: Vec<String>,
     records: BTreeMap<String, QoS>,
     owes_retained: bool,
+    differences: BTreeMap<String, QoS>,
     local_changes: Vec<Change>,
 }
 
@@ -100,9 +105,12 @@ impl Subscriptions {
         identity: &Identity,
         existing: Vec<(String, QoS)>,
     ) -> Self {
-        let (records, mut plain): (BTreeMap<_, _>, BTreeMap<_, _>) = existing
+        let (mut records, mut plain): (BTreeMap<_, _>, BTreeMap<_, _>) = existing
             .into_iter()
             .partition(|(filter, _)| recorded_filter(filter).is_some());
+        let differences = records
+            .extract_if(.., |record, _| record.starts_with(DIFFERS))
+            .collect();
         let owes_retained = plain.remove(OWES_RETAINED).is_some();
         let wanted = wanted(&settings.outbound, local_qos_max(settings));
         let id_record = identity.record();
@@ -131,6 +139,7 @@ impl Subscriptions {
             prefixes: prefixes.collect(),
             records,
             owes_retained,
+            differences,
             local_changes,
         }
     }
@@ -193,6 +202,33 @@ impl Subscriptions {
                 OWES_RETAINED,
                 is_owed.then_some(QoS::AtMostOnce),
             ));
+        }
+    }
+
+    pub(super) fn differences(&self) -> impl Iterator<Item = Difference> {
+        self.differences.iter().map(|(record, qos)| Difference {
+            remote_topic: record[DIFFERS.len()..].to_owned(),
+            is_deleted_here: *qos != QoS::AtMostOnce,
+        })
+    }
+
+    pub(super) fn record_difference(&mut self, difference: Difference) {
+        let record = [DIFFERS, &difference.remote_topic].concat();
+        let qos = match difference.is_deleted_here {
+            true => QoS::AtLeastOnce,
+            false => QoS::AtMostOnce,
+        };
+        if record.len() <= usize::from(u16::MAX)
+            && (self.differences.len() < DIFFERENCES_MAX || self.differences.contains_key(&record))
+            && self.differences.insert(record.clone(), qos) != Some(qos)
+        {
+            self.local_changes.push(Change::new(record, Some(qos)));
+        }
+    }
+
+    pub(super) fn forget_differences(&mut self) {
+        while let Some((record, _)) = self.differences.pop_first() {
+            self.local_changes.push(Change::new(record, None));
         }
     }
 

@@ -5,6 +5,7 @@ use corqtt_codec::packet_type::{PUBCOMP, PUBREL};
 use corqtt_codec::{Disconnect, Message, Packet, PacketId, Publish, QoS, ReasonCode};
 
 use super::{Direction, Lost, Relay, acknowledge_inbound};
+use crate::conflicts::{Flows, Retained};
 use crate::dial::advice;
 use crate::flow::{BYTES_MAX, Blame};
 use crate::handshake::{describe, referral};
@@ -45,14 +46,14 @@ impl Relay<'_> {
                     }
                     if let Some(topic) = publish.topic.filter(|_| publish.retain) {
                         self.resync.note_change(topic);
-                        if let Ok(Message {
-                            topic: remote,
-                            payload,
-                            ..
-                        }) = &message
-                        {
-                            self.conflicts
-                                .note_outbound(topic.as_str(), remote, payload, now_ms);
+                        if let Ok(message) = &message {
+                            let retained = Retained {
+                                local_topic: topic.as_str(),
+                                remote_topic: &message.topic,
+                                payload: &message.payload,
+                            };
+                            let flows = Flows::of(&outbound.flow, &inbound.flow);
+                            self.conflicts.note_outbound(retained, flows, now_ms);
                         }
                     }
                     // the shard marks a retained QoS 0 message that it has queued
@@ -164,13 +165,16 @@ impl Relay<'_> {
                     self.conflicts.note_traffic(now_ms);
                     if let Some(topic) = publish.topic.filter(|_| publish.retain)
                         && let Ok(message) = &mut message
-                        && self.conflicts.note_inbound(
-                            &message.topic,
-                            topic.as_str(),
-                            &message.payload,
-                        )
                     {
-                        unmark(message, &self.broker_id);
+                        let retained = Retained {
+                            local_topic: &message.topic,
+                            remote_topic: topic.as_str(),
+                            payload: &message.payload,
+                        };
+                        let flows = Flows::of(&outbound.flow, &inbound.flow);
+                        if self.conflicts.note_inbound(retained, flows, now_ms) {
+                            unmark(message, &self.broker_id);
+                        }
                     }
                     inbound.handle_publish(&publish, message, now_ms);
                 }

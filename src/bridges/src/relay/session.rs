@@ -9,7 +9,7 @@ use corqtt_events::dead_letters::NotResent;
 use humantime::format_duration;
 
 use super::Relay;
-use crate::conflicts::Conflict;
+use crate::conflicts::{Conflict, Flows};
 use crate::dial::Dialed;
 use crate::handshake::{describe, state_message};
 use crate::remote::Remote;
@@ -113,6 +113,8 @@ impl Relay<'_> {
         if is_busy {
             self.conflicts.note_traffic(now_ms);
         }
+        let flows = Flows::of(&self.outbound.flow, &self.inbound.flow);
+        self.conflicts.check_stall(flows, now_ms);
         if self.conflicts.is_round_due(now_ms) {
             self.settle_conflicts(now_ms).await;
         }
