@@ -62,6 +62,21 @@ def test_a_key_that_waits_holds_up_no_other(site, closing, count, padding, qos, 
     assert sorted(crew.done, key=lambda number: number % 60) == sorted(crew.accepted, key=lambda number: number % 60)
 
 
+def test_a_member_that_holds_the_memory_for_pages_holds_up_no_other_key(spawn, closing, tmp_path):
+    """Each shard has 4 MiB for pages, and the member that hangs holds 8 MB."""
+    conf = "mqtt: {limits: {memory-max: 512MiB}, shared: {strategy: hash-topic, windows: {workers: 80}}}"
+    crew = closing(Crew([spawn(conf=conf, arguments=store_flags("fjall", tmp_path), shards=16)]))
+    stuck, other = crew.hire(), crew.hire()
+    publishers = [crew.publisher()]
+    crew.await_done(crew.publish(60, via=publishers, key=lambda number: number % 60))
+    stuck.job_seconds, free = HANGS, keys_of(other.done)
+    numbers = crew.publish(420, via=publishers, key=lambda number: number % 60, padding=100_000)
+    crew.await_done(number for number in numbers if number % 60 in free)
+    stuck.job_seconds = 0
+    crew.await_each_done_once()
+    assert sorted(crew.done, key=lambda number: number % 60) == sorted(crew.accepted, key=lambda number: number % 60)
+
+
 def test_a_key_has_several_qos_2_jobs_with_its_member(site, closing):
     crew = closing(Crew(site.nodes, "sticky"))
     worker = crew.hire(HANGS, qos=2)

@@ -29,8 +29,11 @@ impl Shard {
         passed_over: &mut BucketSet,
     ) -> Pass {
         let state = &mut self.sessions[home].session;
-        // a removal would void the read of the home's next page
-        if !owner.look_ahead.is_due(self.now.mono_ms) || state.wanted_page(self.now).is_some() {
+        // A removal would void the read of the home's next page. No such page comes while a member that hangs holds the memory
+        // for pages.
+        let awaits_page =
+            state.wanted_page(self.now).is_some() && !self.persistence.pager().is_short_of_memory();
+        if !owner.look_ahead.is_due(self.now.mono_ms) || awaits_page {
             return Pass::Complete;
         }
         let Some(range) = state.page_tail_out() else {
