@@ -2,6 +2,7 @@
 //! How an answer gets back to an operator.
 
 use corqtt_port::inspect::Refusal;
+use corqtt_session::TransferredMessage;
 use futures_channel::oneshot;
 
 /// Takes the answer to a [`Probe`](crate::Probe).
@@ -15,6 +16,14 @@ pub enum Outcome {
     NotHere,
     /// The order was not carried out, or not completely.
     Refused(Refusal),
+}
+
+/// Messages in flight or queued, oldest first.
+#[derive(Debug)]
+pub struct QueuePage {
+    pub messages: Vec<TransferredMessage>,
+    /// The sequence number at which the next page begins; `None` at the end.
+    pub next: Option<u64>,
 }
 
 /// Answers, unless the operator has stopped waiting.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, QoS};
 use corqtt_port::inspect::{ClientDetails, Disconnect, RetainedMessage, Search};
-use corqtt_session::{Cause, TransferredMessage};
+use corqtt_session::Cause;
 
+pub use crate::caller::QueuePage;
 use crate::config::Network;
 use crate::mqtt::problems::Problem;
 
@@ -147,14 +148,6 @@ pub struct Subscriber {
     pub queued: usize,
     /// Whether the client may read the topic, and the deciding rule. `None`: the shard has no rules for the client.
     pub ruling: Option<(bool, String)>,
-}
-
-/// Messages in flight or queued, oldest first.
-#[derive(Debug)]
-pub struct QueuePage {
-    pub messages: Vec<TransferredMessage>,
-    /// The sequence number at which the next page begins; `None` at the end.
-    pub next: Option<u64>,
 }
 
 /// One step of a purge.

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use futures_channel::oneshot;
 
 use super::directory::Size;
-use crate::caller::ReplyTo;
-use crate::observe::probe::QueuePage;
+use crate::caller::{QueuePage, ReplyTo};
 use crate::slot::SessionSlot;
 
 /// A queue with more pages than this is sampled, and a shorter one is read whole.
