@@ -47,6 +47,18 @@ impl User {
         }
     }
 
+    fn of_plain(entry: &str) -> Self {
+        let fields = plain::fields(entry);
+        let rule = |(filter, access): (&str, i64)| (filter.to_owned(), access);
+        Self {
+            password: fields.password.map(str::to_owned),
+            allow: fields.allow,
+            acl: fields.acl.into_iter().map(rule).collect(),
+            tenant: fields.tenant.map(str::to_owned),
+            roles: fields.roles.into_iter().map(str::to_owned).collect(),
+        }
+    }
+
     /// False for a key that only has rules, such as a client id.
     pub(crate) const fn is_account(&self) -> bool {
         self.password.is_some()
@@ -119,7 +131,7 @@ pub(crate) struct PlainEntry<'a> {
 
 impl PlainEntry<'_> {
     pub(crate) fn user(&self) -> User {
-        plain::user(self.text)
+        User::of_plain(self.text)
     }
 }
 
@@ -140,7 +152,7 @@ impl Slot {
 
     fn user(&self, text: &str) -> User {
         match self {
-            Self::Plain(place) => plain::user(&text[place.bytes.clone()]),
+            Self::Plain(place) => User::of_plain(&text[place.bytes.clone()]),
             Self::Parsed(entry, _) => entry.1.clone(),
         }
     }

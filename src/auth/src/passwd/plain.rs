@@ -19,7 +19,6 @@ use std::ops::Range;
 use corqtt_codec::namespace;
 use corqtt_topics::acl::{Permission, Rule};
 
-use super::document::User;
 use crate::file_rules::{check, read_access};
 
 /// YAML limits a key to 1,024 characters.
@@ -144,17 +143,9 @@ pub(super) fn split(text: &str) -> (Vec<Place>, Rest) {
     (taken, rest)
 }
 
-/// The user of an entry that [`split`] has taken out.
-pub(super) fn user(entry: &str) -> User {
-    let fields = Fields::read(&Vec::from_iter(lines(entry))).expect("it was read before");
-    let rule = |(filter, access): (&str, i64)| (filter.to_owned(), access);
-    User {
-        password: fields.password.map(str::to_owned),
-        allow: fields.allow,
-        acl: fields.acl.into_iter().map(rule).collect(),
-        tenant: fields.tenant.map(str::to_owned),
-        roles: fields.roles.into_iter().map(str::to_owned).collect(),
-    }
+/// The fields of an entry that [`split`] has taken out.
+pub(super) fn fields(entry: &str) -> Fields<'_> {
+    Fields::read(&Vec::from_iter(lines(entry))).expect("it was read before")
 }
 
 struct Line<'a> {
@@ -253,13 +244,13 @@ fn values(text: &str) -> Option<Vec<&str>> {
 }
 
 #[derive(Default)]
-struct Fields<'a> {
+pub(super) struct Fields<'a> {
     name: &'a str,
-    password: Option<&'a str>,
-    allow: Option<bool>,
-    tenant: Option<&'a str>,
-    roles: Vec<&'a str>,
-    acl: Vec<(&'a str, i64)>,
+    pub(super) password: Option<&'a str>,
+    pub(super) allow: Option<bool>,
+    pub(super) tenant: Option<&'a str>,
+    pub(super) roles: Vec<&'a str>,
+    pub(super) acl: Vec<(&'a str, i64)>,
 }
 
 impl<'a> Fields<'a> {
