@@ -8,8 +8,6 @@ use std::collections::{HashMap, HashSet};
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput, Tag};
 
-use super::text::all_lines;
-
 /// The deepest nesting of blocks and lists that is accepted. The settings need five levels.
 const DEPTH_MAX: usize = 16;
 /// Anchors and aliases may copy this many nodes, plus one for each byte of the file, up to `COPIED_NODES_MAX`.
@@ -120,15 +118,13 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, YamlError> {
     }
 }
 
-/// The first line on which a key or value has `wanted`. A syntax error ends the search; [`parse`] reports that error.
+/// The line on which the first key or value with `wanted` begins. A syntax error ends the search; [`parse`] reports that error.
 pub(super) fn line_of_value_with(text: &str, wanted: char) -> Option<usize> {
     let mut events = Parser::new_from_str(text).map_while(Result::ok);
-    let first = events.find_map(|(event, span)| match event {
+    events.find_map(|(event, span)| match event {
         Event::Scalar(value, ..) if value.contains(wanted) => Some(span.start.line()),
         _ => None,
-    })?;
-    let mut lines = all_lines(text).skip(first - 1);
-    Some(first + lines.position(|line| line.contains(wanted)).unwrap_or(0))
+    })
 }
 
 struct Reader<'text> {

@@ -43,7 +43,12 @@ impl<'a> Text<'a> {
     /// # Errors
     /// A key or value cannot be decoded.
     pub fn yaml(self) -> io::Result<Cow<'a, str>> {
-        let search = || syntax::line_of_value_with(&self.text, char::REPLACEMENT_CHARACTER);
+        let search = || {
+            let first = syntax::line_of_value_with(&self.text, char::REPLACEMENT_CHARACTER)?;
+            let mut lines = all_lines(&self.text).skip(first - 1);
+            let below = lines.position(|line| line.contains(char::REPLACEMENT_CHARACTER));
+            Some(first + below.unwrap_or(0))
+        };
         match self.is_malformed.then(search).flatten() {
             Some(line) => Err(undecodable(line)),
             None => Ok(self.text),
