@@ -77,8 +77,8 @@ MUTANTS = {
     ),
     "connack-before-the-former-session-has-ended": (
         "shards/src/flows/mqtt/accept.rs",
-        "let mut ended = self.persistence.is_ending(",
-        "let mut ended = false && self.persistence.is_ending(",
+        "let ended = self.persistence.is_ending(",
+        "let ended = false && self.persistence.is_ending(",
         "tests/crash/test_clean_start.py::test_a_clean_start_gets_no_connack",
         None,
     ),
