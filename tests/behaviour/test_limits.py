@@ -294,6 +294,21 @@ def test_publish_rate(spawn, version):
         client.close()
 
 
+def test_a_reconnect_waits_for_the_last_messages_of_a_client_above_its_rate(spawn):
+    own = spawn(conf=limits(publish_rate=10), shards=2)
+    reader, first, second = (Wire(own, V311) for _ in range(3))
+    reader.connect()
+    reader.subscribe("t")
+    first.connect("pump", will=will_of(V311, "t", b"will"))
+    first.send(*(publish(V311, "t", b"%d" % number) for number in range(15)), disconnect(V311))
+    assert reader.expect_message().payload == b"0"
+    second.connect("pump")
+    second.publish("t", b"15")
+    assert [reader.expect_message().payload for _ in range(15)] == [b"%d" % number for number in range(1, 16)]
+    for client in (reader, first, second):
+        client.close()
+
+
 def test_retained_messages_are_limited(spawn, wire):
     """What cannot be retained is delivered all the same; 0x97 (before 5.0: closed) tells its publisher."""
     own = spawn(conf=limits(retained_messages=2), shards=2)

@@ -36,13 +36,10 @@ fn ends_soon(mut input: &[u8]) -> bool {
 }
 
 impl Shard {
-    /// Whether a client's last messages and its DISCONNECT wait for a rate of its tenant.
+    /// Whether a client's last messages and its DISCONNECT wait for its rate or its tenant's.
     pub(crate) fn is_leaving_slowly(&mut self, slot: ConnectionSlot) -> bool {
         let Some(connection) = self.connections.get(slot).filter(|connection| {
-            connection.throttled
-                && connection.stage == Stage::Live
-                && !connection.closing
-                && self.has_tenant_rate(connection.session)
+            connection.throttled && connection.stage == Stage::Live && !connection.closing
         }) else {
             return false;
         };

@@ -126,9 +126,7 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
-        if admitted.tenant.is_some()
-            && self.is_leaving_slowly(self.connection_of(admitted.client_id(connect)))
-        {
+        if self.is_leaving_slowly(self.connection_of(admitted.client_id(connect))) {
             // a takeover would lose its messages, and publish its will
             let key = self.hold_connect(slot, packet, admitted);
             return self.access.tenancy().wait(key);
