@@ -77,7 +77,7 @@ impl Admin {
             });
             let version = replica::import(&cluster, basis, entries.await?).await?;
             drop(turn);
-            replica::await_members(&cluster, version)
+            replica::await_import(&cluster, version, count)
                 .await
                 .map(|()| count)
         });

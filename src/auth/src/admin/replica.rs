@@ -25,6 +25,8 @@ use crate::shared_users::{CHANGE, Change, Proposal, SharedUsers, imports, user_k
 const SLOTS: u64 = 4096;
 /// How long a change waits for the other nodes.
 const SPREAD_MAX: Duration = Duration::from_secs(10);
+/// An import waits this much longer for each of its users, whom every node has to merge and write.
+const SPREAD_PER_USER: Duration = Duration::from_micros(200);
 const RETRY: Duration = Duration::from_millis(500);
 /// Attempts while other nodes change the same record.
 const TRIES: usize = 8;
@@ -73,7 +75,7 @@ pub(super) async fn edit_file(
         cluster.catch_up().await?;
         let replaces = version_of(cluster, &record);
         let latest = replaces.max(version_of(cluster, imports::LIST));
-        await_nodes(cluster, latest, |node| node == cluster.me()).await?;
+        await_nodes(cluster, latest, SPREAD_MAX, |node| node == cluster.me()).await?;
         let (loader, path, name, edit) = (loader.clone(), path.clone(), key.clone(), edit.clone());
         let entry = blocking(move || {
             let document = file::read_writable(&path, loader.document())?;
@@ -173,7 +175,17 @@ pub(super) async fn announce(cluster: &Proposer, key: String) -> Option<u64> {
 
 /// Waits until every node that is up has put `version` in force.
 pub(super) async fn await_members(cluster: &Proposer, version: u64) -> Result<(), EditError> {
-    await_nodes(cluster, version, |_| true).await
+    await_nodes(cluster, version, SPREAD_MAX, |_| true).await
+}
+
+/// As [`await_members`], for an import of so many users.
+pub(super) async fn await_import(
+    cluster: &Proposer,
+    version: u64,
+    users: usize,
+) -> Result<(), EditError> {
+    let limit = SPREAD_MAX + SPREAD_PER_USER * users as u32;
+    await_nodes(cluster, version, limit, |_| true).await
 }
 
 /// Waits until this node has put every change so far in force.
@@ -181,12 +193,16 @@ pub(super) async fn await_all_changes(cluster: &Proposer) -> Result<(), EditErro
     cluster.catch_up().await?;
     let pending = cluster.records_after(CHANGE, progress(cluster, cluster.me()));
     let latest = pending.iter().map(|(_, record)| record.version).max();
-    await_nodes(cluster, latest.unwrap_or(0), |node| node == cluster.me()).await
+    await_nodes(cluster, latest.unwrap_or(0), SPREAD_MAX, |node| {
+        node == cluster.me()
+    })
+    .await
 }
 
 async fn await_nodes(
     cluster: &Proposer,
     version: u64,
+    limit: Duration,
     counts: impl Fn(NodeId) -> bool,
 ) -> Result<(), EditError> {
     let behind = || -> Vec<String> {
@@ -208,7 +224,7 @@ async fn await_nodes(
             }
         }
     };
-    timeout(SPREAD_MAX, all_have_it).await.map_err(|_| {
+    timeout(limit, all_have_it).await.map_err(|_| {
         let nodes = behind().join(", ");
         EditError::Failed(format!(
             "a stored change of this user is not in force on {nodes} yet; see the log there"
