@@ -44,7 +44,6 @@ small            | single.small         | release-broker files   | a home's load
 soak             | soak                 | ci-broker previous kafka | all features at once, under a seeded schedule of faults (needs root)
 tenants          | features.tenants     | release files          | the memory of idle tenants, and one tenant's delays beside a loud one
 topic-tree       | features.topic_tree  | release-broker patience | the dashboard's topic tree in Chromium: clicks, long tasks and heap under load
-user-import      | features.user_import | release-broker patience | the time to import 100,000 users, on one node and on three
 wide             | wide                 | release files patience | every feature through each interface, at two sizes, beside mosquitto or a floor"
 readonly BINARIES="CORQTT_BIN and CORQTT_BENCH name binaries to use instead of building them."
 
