@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use corqtt_port::doubles::Dice;
+use corqtt_shards::SessionKind;
 use corqtt_store::simulated::{Disk, Disks};
 
 use super::copies;
@@ -207,9 +208,13 @@ impl Room {
             subscriber.connect(self.world.any_node(), Purpose::Read);
         }
         self.rest()?;
+        // the QoS 2 jobs of a member whose session has ended stay as dead letters
         let left = self
             .observer
-            .total(|session| session.queued + session.inflight);
+            .total(|session| match SessionKind::of(&session.client_id) {
+                SessionKind::Spool => 0,
+                _ => session.queued + session.inflight,
+            });
         self.subscribers.iter_mut().for_each(Subscriber::leave);
         fail_on(
             (left > 0).then(|| {
