@@ -69,7 +69,8 @@ def small_disk(tmp_path):
     (disk := tmp_path / "disk").mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", disk], check=True)
     yield disk
-    subprocess.run(["umount", "--lazy", disk], check=True)
+    # A test names this fixture before `spawn`, so that its brokers have stopped by now.
+    subprocess.run(["umount", disk], check=True)
 
 
 @pytest.fixture(params=VERSIONS, ids=VERSION_NAMES.get)

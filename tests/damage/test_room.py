@@ -85,7 +85,7 @@ def test_an_idle_store_frees_the_room_of_a_small_backlog_too(spawn, tmp_path, st
 
 
 @pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
-def test_a_full_disk_is_announced_and_a_queue_is_emptied_although_fallocate_reserves_nothing(spawn, tmp_path, small_disk, store):
+def test_a_full_disk_is_announced_and_a_queue_is_emptied_although_fallocate_reserves_nothing(small_disk, spawn, tmp_path, store):
     env = preload("no_fallocate", tmp_path)
     broker = spawn(arguments=store_flags(store, small_disk / "store"), env=env, level="info")
     [name] = store_queues(broker, 1, 500)
@@ -102,7 +102,7 @@ def test_a_full_disk_is_announced_and_a_queue_is_emptied_although_fallocate_rese
 
 
 @pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
-def test_queues_get_the_room_that_is_freed_after_the_start(spawn, small_disk, store):
+def test_queues_get_the_room_that_is_freed_after_the_start(small_disk, spawn, store):
     filler = fill(small_disk)
     os.truncate(filler, filler.stat().st_size - 110 * MIB)
     broker = spawn(arguments=store_flags(store, small_disk / "store"))
@@ -121,7 +121,7 @@ def test_queues_get_the_room_that_is_freed_after_the_start(spawn, small_disk, st
     assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))
 
 
-def test_a_restart_does_not_take_the_queues_for_the_files_of_other_programs(spawn, small_disk):
+def test_a_restart_does_not_take_the_queues_for_the_files_of_other_programs(small_disk, spawn):
     flags = store_flags("fjall", small_disk / "store")
     broker = spawn(arguments=flags)
     sleeper(broker, "t")
@@ -132,7 +132,7 @@ def test_a_restart_does_not_take_the_queues_for_the_files_of_other_programs(spaw
     assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == pytest.approx(limit, rel=0.01)
 
 
-def test_version_1_of_the_stored_limit_opens_and_leaves_the_default_alone(spawn, small_disk):
+def test_version_1_of_the_stored_limit_opens_and_leaves_the_default_alone(small_disk, spawn):
     flags = store_flags("fjall", small_disk / "store")
     broker = spawn(arguments=store_flags("fjall", small_disk / "empty"))
     default = broker.metric("corqtt_store_queued_max_bytes")
@@ -142,7 +142,7 @@ def test_version_1_of_the_stored_limit_opens_and_leaves_the_default_alone(spawn,
     assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == pytest.approx(default, rel=0.005)
 
 
-def test_a_load_on_a_full_disk_blames_the_store_and_not_the_dump(spawn, tmp_path, small_disk):
+def test_a_load_on_a_full_disk_blames_the_store_and_not_the_dump(small_disk, spawn, tmp_path):
     broker = spawn(arguments=store_flags("fjall", tmp_path))
     store_queues(broker, 1, 40_000)
     broker.stop()
@@ -153,7 +153,7 @@ def test_a_load_on_a_full_disk_blames_the_store_and_not_the_dump(spawn, tmp_path
     assert b"the new store has no room" in error
 
 
-def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_is_freed(spawn, small_disk):
+def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_is_freed(small_disk, spawn):
     flags = store_flags("fjall", small_disk / "store")
     broker = spawn(arguments=flags)
     client_id, (publisher, _), sent = sleeper(broker, "t"), opened(broker), []
@@ -187,7 +187,7 @@ def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_
 
 @pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
 @pytest.mark.parametrize(("queued", "free"), [(0, 20 * MIB), (0, 50 * MIB), (1600, MIB)], ids=["low", "barely-low", "no-reserve"])
-def test_after_a_restart_on_a_nearly_full_disk_messages_are_refused_and_none_is_dropped(spawn, small_disk, store, queued, free):
+def test_after_a_restart_on_a_nearly_full_disk_messages_are_refused_and_none_is_dropped(small_disk, spawn, store, queued, free):
     flags, body = store_flags(store, small_disk / "store"), BODY[: len(BODY) - 1000 * (queued > 0)]
     broker = spawn(arguments=flags, conf="mqtt: {limits: {queued-bytes: 0}}")
     client_id, (publisher, _) = sleeper(broker, "t"), opened(broker)
