@@ -24,7 +24,7 @@ def devices(rig: Rig, count: int) -> Iterator[Timing]:
             receive_all(device := rig.client(broker, f"device-{number}", clean=False), len(commands))
             device.close()
 
-    yield Timing("CPU: each returns and takes them", cpu_seconds([broker], fetch))
+    yield Timing("CPU: each returns and takes its commands", cpu_seconds([broker], fetch))
 
 
 @scenario(500, "devices", mosquitto=True)
@@ -39,7 +39,7 @@ def wills(rig: Rig, count: int) -> Iterator[Timing]:
             client.reset()
         receive_all(watcher, count)
 
-    yield Timing("CPU: all vanish, with retained wills", cpu_seconds([broker], lose_all))
+    yield Timing("CPU: devices vanish, with retained wills", cpu_seconds([broker], lose_all))
 
 
 @scenario(900, "filters", mosquitto=True)
@@ -53,11 +53,11 @@ def filters(rig: Rig, count: int) -> Iterator[Timing]:
             gateway.expect(answer)
 
     packets = [subscribe(V311, at + 1, (name, 1)) for at, name in enumerate(names)]
-    yield Timing("CPU: one client subscribes to them", cpu_seconds([broker], lambda: ask(packets, SUBACK)))
+    yield Timing("CPU: one client subscribes to the filters", cpu_seconds([broker], lambda: ask(packets, SUBACK)))
     publisher, messages = rig.client(broker), publishes(f"plant/{number}/other" for number in range(MESSAGES))
-    yield Timing("CPU: 10,000 messages pass them", cpu_seconds([broker], lambda: send_all(publisher, messages)))
+    yield Timing("CPU: 10,000 messages pass the filters", cpu_seconds([broker], lambda: send_all(publisher, messages)))
     packets = [unsubscribe(V311, at + 1, name) for at, name in enumerate(names)]
-    yield Timing("CPU: it unsubscribes", cpu_seconds([broker], lambda: ask(packets, UNSUBACK)))
+    yield Timing("CPU: that client unsubscribes", cpu_seconds([broker], lambda: ask(packets, UNSUBACK)))
 
 
 @scenario(10_000, "messages", mosquitto=True)
@@ -67,4 +67,6 @@ def backlog(rig: Rig, count: int) -> Iterator[Timing]:
     reader.close()
     publisher, messages = rig.client(broker), publishes(f"plant/{number % 100}" for number in range(count))
     yield Timing("CPU: an offline queue fills", cpu_seconds([broker], lambda: send_all(publisher, messages)))
-    yield Timing("CPU: it drains", cpu_seconds([broker], lambda: receive_all(rig.client(broker, "reader", clean=False), count)))
+    yield Timing(
+        "CPU: that queue drains", cpu_seconds([broker], lambda: receive_all(rig.client(broker, "reader", clean=False), count))
+    )

@@ -75,7 +75,7 @@ def delayed(rig: Rig, count: int) -> Iterator[Timing]:
     (reader := rig.client(broker, "reader", clean=False)).subscribe("now/#", 1)
     reader.close()
     queued = publishes(f"now/valve/{number}" for number in range(count))
-    yield Timing("CPU: they are delayed", seconds, ("queued", cpu_seconds([broker], lambda: send_all(publisher, queued))))
+    yield Timing("CPU: messages are delayed", seconds, ("queued", cpu_seconds([broker], lambda: send_all(publisher, queued))))
     yield from commands(rig, broker, ("delayed", "delayed valve/7 --cancel --yes", "delayed valve/# --cancel --yes"))
 
 
@@ -87,7 +87,7 @@ def many_groups(rig: Rig, count: int) -> Iterator[Timing]:
     for number in range(count):
         worker.subscribe(f"$share/team{number}/plant/+/signal{number}", 1)
     worker.close()
-    yield Timing("CPU: 20,000 jobs wait for them", cpu_of_messages(rig, broker, count), floor)
+    yield Timing("CPU: 20,000 jobs join the backlogs", cpu_of_messages(rig, broker, count), floor)
     yield from commands(rig, broker, ("groups",))
     seconds = cpu_seconds([broker], lambda: receive_all(rig.client(broker, "worker", clean=False), MESSAGES))
     yield Timing("CPU: one worker takes those jobs", seconds, floor)

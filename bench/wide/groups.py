@@ -47,4 +47,4 @@ def workers(rig: Rig, count: int) -> Iterator[Timing]:
         return cpu_seconds([broker], lambda: work_off(publisher, members, jobs))
 
     unordered = cost("round-robin")
-    yield Timing("CPU: four persistent workers do them, with `hash-topic`", cost("hash-topic"), ("`round-robin`", unordered))
+    yield Timing("CPU: four persistent workers, with `hash-topic`", cost("hash-topic"), ("`round-robin`", unordered))

@@ -23,7 +23,7 @@ def retained(rig: Rig, count: int) -> Iterator[Timing]:
     client = rig.client(broker)
     topics = [f"site/{number // SITE_TOPICS}/dev{number // 10 % 100}/m{number % 10}" for number in range(count)]
     messages = publishes([*topics, *(f"site/{site}/dev3/alarm" for site in range(ALARMS)), LAST], retain=True)
-    yield Timing("CPU: they are retained", cpu_seconds([broker], lambda: send_all(client, messages)))
+    yield Timing("CPU: a message is retained on each topic", cpu_seconds([broker], lambda: send_all(client, messages)))
 
     def fetch(topic_filter: str, matches: int) -> None:
         client.send(subscribe(V311, 1, (topic_filter, 0), (LAST, 0)))
