@@ -178,6 +178,11 @@ async fn gather_figures(
     (all, gathered.missing)
 }
 
+async fn has_backlog(sources: &Arc<Sources>, filter: &str) -> bool {
+    let (all, _) = gather_figures(sources, &[filter.to_owned()]).await;
+    (all.values()).any(|figures| figures.backlog + figures.declined > 0)
+}
+
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Which {
@@ -189,7 +194,7 @@ pub(super) struct Which {
 
 impl Which {
     /// The qualified filter of a group that exists, and whether it is declared.
-    async fn find(&self, sources: &Sources) -> Result<(String, bool), Failure> {
+    async fn find(&self, sources: &Arc<Sources>) -> Result<(String, bool), Failure> {
         let full = format!("{SHARE_PREFIX}{}/{}", self.group, self.filter);
         if self.group.contains('/') || TopicFilter::parse(&full).is_err() {
             return Err(Failure::bad_request(
@@ -201,9 +206,12 @@ impl Which {
             None => namespace::qualify_across(&full).unwrap_or_else(|| full.clone()),
         };
         let is_declared = sources.api.declared_filters().contains(&qualified);
-        // the routes of each node have the groups of all
+        // the routes of each node have the groups of all, except those that have only a parked backlog
         let selection = GroupSelection::Named([qualified.as_str().into()].into());
-        if !is_declared && groups::figures(sources, &selection).await?.is_empty() {
+        if !is_declared
+            && groups::figures(sources, &selection).await?.is_empty()
+            && !has_backlog(sources, &qualified).await
+        {
             return Err(Failure::not_found(format!(
                 "{full} has no member and no backlog; GET /api/v1/groups lists the groups with their tenants"
             )));
