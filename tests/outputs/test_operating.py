@@ -45,7 +45,8 @@ def test_an_output_is_reported_as_it_fills_is_full_and_drains(new_site, output, 
     assert site.ctl().run("status", status=None).returncode != 0
     assert any(row[0] == output.name and "full" in row for row in site.ctl().table("outputs"))
     holder = site.nodes[site.holder(output)]
-    assert output.metric(holder, "bytes") == max(of["bytes"] for of in site.queues(output)) >= LIMIT
+    # a group's queues on several nodes can be equally long, and differ by a few bytes
+    assert max(output.metric(node, "bytes") for node in site.nodes) == max(of["bytes"] for of in site.queues(output)) >= LIMIT
     assert output.metric(holder, "limit_bytes") == LIMIT
     assert output.metric(site.nodes[0], "refused_total") == len(site.refused)
 
