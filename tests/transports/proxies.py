@@ -86,7 +86,7 @@ def haproxy(folder, broker, *, host=LOOPBACK, authority=None, bind_options="", c
 def haproxy_with_probed_port(folder, broker, host=LOOPBACK):
     """Yields the shipped port, and the manual's port for clients without a keep-alive."""
     (port,) = free_ports(1)
-    (block,) = Examples("internals/details/load-balancer.md")["frontend mqtt-probed"]
+    (block,) = Examples("internals/connections.md")["frontend mqtt-probed"]
     # before the shipped port, so that it is bound when that one answers
     frontend = block.replace(":8884", f"{host}:{port}").text
     with haproxy(folder, broker, host=host, change=lambda text: text.replace("listen mqtt", f"{frontend}\nlisten mqtt")) as front:
