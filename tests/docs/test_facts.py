@@ -10,6 +10,7 @@ from harness.broker import ROOT
 from harness.http import Api
 
 INDEX = ROOT / "docs/README.md"
+INTERNALS = ROOT / "docs/internals"
 RELEASES = "docs/reference/releases.md"
 MANUAL = [ROOT / "README.md", *page_paths(ROOT / "docs")]
 
@@ -64,7 +65,7 @@ def test_the_version_of_a_kind_of_sessions(link, prefix):
 def test_each_named_metric_is_in_the_code():
     sources = [path for folder in ("src", "shards", "cluster", "quic") for path in (ROOT / folder).rglob("*.rs")]
     words = {word.removeprefix("corqtt_") for path in sources for word in re.findall(r'"(\w+)"', path.read_text())}
-    pages = [page for page in MANUAL if "internals" not in page.parts and page.name != "metrics.md"]
+    pages = [page for page in MANUAL if not page.is_relative_to(INTERNALS) and page.name != "metrics.md"]
     named = {name for page in pages for name in re.findall(r"`corqtt_(\w*[a-z])[`{]", page.read_text())}
     assert len(named) > 10
     assert named - words == set()
@@ -81,4 +82,4 @@ def test_each_named_route_exists(broker):
 
 def test_the_index_lists_every_page_outside_the_internals():
     listed = {target for _, target, _ in Page(INDEX).local_links()}
-    assert {page for page in page_paths(ROOT / "docs") if "internals" not in page.parts} - listed == {INDEX}
+    assert {page for page in page_paths(ROOT / "docs") if not page.is_relative_to(INTERNALS)} - listed == {INDEX}
