@@ -7,8 +7,8 @@ import pytest
 import yaml
 
 from api.routes import eventually
-from cluster.sessions import resumed, sleeper
-from harness import V5
+from cluster.sessions import leave, resumed, sleeper
+from harness import V5, V311
 from harness.broker import resident_bytes
 from harness.redis import store_flags
 from harness.wire import opened, publish, will_of
@@ -62,6 +62,20 @@ def test_a_stop_stores_them(spawn, tmp_path, store):
     wire.expect_alive()
     broker.stop()
     assert retained(spawn(arguments=store_flags(store, tmp_path)), "sensor") == {"sensor": b"1"}
+
+
+def test_devices_that_only_return_share_a_commit(spawn, tmp_path, store):
+    broker = spawn(arguments=store_flags(store, tmp_path), shards=1)
+    names = [sleeper(broker, "commands", V311) for _ in range(5)]
+    began, before = time.monotonic(), broker.metric(COMMITS)
+    for name in names * 20:
+        leave(resumed(broker, V311, name))
+    # each commit can make one CONNECT wait for a further one
+    assert broker.metric(COMMITS) - before <= (time.monotonic() - began) * 15 + 3
+    assert opened(broker)[0].publish("commands", b"on", qos=1).reason == 0
+    broker.kill()
+    broker = spawn(arguments=store_flags(store, tmp_path))
+    assert [resumed(broker, V311, name).expect_message().payload for name in names] == [b"on"] * 5
 
 
 def test_a_will_and_a_removal_are_synced_at_once(spawn, tmp_path, store):

@@ -101,6 +101,10 @@ impl StoredWills {
         self.undecided.insert(client_id);
     }
 
+    pub(crate) fn is_undecided(&self, client_id: &str) -> bool {
+        self.undecided.contains(client_id)
+    }
+
     /// Returns whether the client's stored will was an undecided one.
     pub(crate) fn remove_undecided(&mut self, client_id: &str) -> bool {
         self.undecided.remove(client_id)

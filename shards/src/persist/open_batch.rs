@@ -2,8 +2,8 @@
 //! The batch that collects operations for the next commit.
 //!
 //! A QoS 1 message that its subscriber acknowledges while the batch is open is taken out again, and never written.
-//! [`CommitDelay`] holds a batch for that purpose. Any operation other than such a message, an acknowledgement or a
-//! client's time of leaving ends the hold. So does a message for a slow client, and any wait for the commit that subscribers'
+//! [`CommitDelay`] holds a batch for that purpose. Any operation other than such a message, an acknowledgement, or a
+//! client's leaving or plain return ends the hold. So does a message for a slow client, and any wait for the commit that subscribers'
 //! acknowledgements cannot end.
 //! In a cluster, [`GroupCommit`] may keep the messages for slow clients a little longer.
 

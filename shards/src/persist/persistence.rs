@@ -264,6 +264,13 @@ impl Persistence {
         !self.store.is_durable(self.batch.last_token())
     }
 
+    /// Whether all is durable, apart from what the commit delay may hold: QoS 1 messages in flight, acknowledgements, and
+    /// clients' comings and goings.
+    pub(crate) fn is_settled(&self) -> bool {
+        let previous = Token(self.batch.token().0 - 1);
+        self.batch.is_held() && self.store.is_durable(previous) && !self.is_full()
+    }
+
     /// Resolves `waiter` once all operations so far are durable.
     pub(crate) fn wait(&mut self, waiter: Waiter) {
         self.waiting.push(self.batch.await_commit(), waiter);

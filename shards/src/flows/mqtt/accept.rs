@@ -357,6 +357,7 @@ impl Shard {
             }
         };
         let claimed = number > 0;
+        let lasting_terms = existing.and_then(|session| self.lasting_terms(session));
         self.attach(session, slot, connect, &admitted);
         self.join_tenant(session, admitted.tenant);
         let connection = &mut self.connections[slot];
@@ -381,7 +382,9 @@ impl Shard {
         // this node stays the holder of a resumed session, even if the session now ends with this connection
         of_session.is_held = claimed && (persistent || of_session.is_held);
         let state = &self.sessions[session].session;
-        let is_stored = self.persistence.has_store() && (persistent || ended || state.is_durable());
+        let is_stored = self.persistence.has_store()
+            && (persistent || ended || state.is_durable())
+            && !self.store_plain_return(session, lasting_terms, &terms.opening);
         if is_stored {
             if persistent {
                 self.make_durable(session);
@@ -435,6 +438,54 @@ impl Shard {
         entry.session.set_sees_all_tenants(sees_all);
     }
 
+    /// The terms of a session that never expires, has no will, and needs no commit to survive a crash.
+    fn lasting_terms(&self, session: SessionSlot) -> Option<store::Terms> {
+        let state = &self.sessions[session].session;
+        let lasts = state.is_durable()
+            && state.session_expiry_secs() == u32::MAX
+            && !state.has_will()
+            && !self.wills.stored().is_undecided(state.client_id())
+            && self.persistence.is_settled();
+        lasts.then(|| self.terms_to_store(session, state.version(), u32::MAX))
+    }
+
+    /// Returns true if a CONNECT changes nothing of its session's [lasting terms](Self::lasting_terms). The store then
+    /// learns only that the client is back, and CONNACK need not wait for that.
+    fn store_plain_return(
+        &mut self,
+        session: SessionSlot,
+        lasting_terms: Option<store::Terms>,
+        opening: &Opening,
+    ) -> bool {
+        let Some(terms) = lasting_terms.filter(|terms| {
+            opening.will.is_none()
+                && *terms
+                    == self.terms_to_store(session, opening.version, opening.session_expiry_secs)
+        }) else {
+            return false;
+        };
+        let client_id = self.sessions[session].client_id();
+        self.persistence.batch_mut().push_unawaited(Op::Session {
+            client_id,
+            terms,
+            fresh: false,
+        });
+        true
+    }
+
+    fn terms_to_store(
+        &self,
+        session: SessionSlot,
+        version: Version,
+        expiry_secs: u32,
+    ) -> store::Terms {
+        store::Terms {
+            username: self.owner(session).encode(),
+            version,
+            expiry_secs,
+        }
+    }
+
     /// Stores the session's settings and will from its CONNECT, if it is a stored session. `fresh`: the session is new.
     fn store_session(&mut self, session: SessionSlot, opening: &Opening, fresh: bool) {
         // a client that never gets its CONNACK must find the session unchanged, so the longer of the old and the new expiry
@@ -462,11 +513,7 @@ impl Shard {
         if !self.sessions[session].session.is_durable() {
             return false;
         }
-        let terms = store::Terms {
-            username: self.owner(session).encode(),
-            version,
-            expiry_secs,
-        };
+        let terms = self.terms_to_store(session, version, expiry_secs);
         let client_id = self.sessions[session].client_id();
         self.persistence.push(Op::Session {
             client_id,
