@@ -195,9 +195,9 @@ impl<'a> Line<'a> {
 
     /// Whether it is printable ASCII without escapes.
     fn is_simple(&self) -> bool {
-        // without an early exit, the compiler checks many bytes at once
+        // without an early exit or a pattern, the compiler checks many bytes at once
         (self.text.bytes()).fold(true, |all, byte| {
-            all & matches!(byte, b' '..=b'[' | b']'..=b'~')
+            all & (b' '..=b'~').contains(&byte) & (byte != b'\\')
         })
     }
 }
