@@ -56,8 +56,8 @@ def cpu_per_message(rig: Rig, broker: Broker, count: int) -> float:
 
 @scenario(500, "devices", mosquitto=True)
 def fleet(rig: Rig, count: int) -> Iterator[Timing]:
-    seconds, floor = cpu_per_message(rig, rig.broker(), count), None
-    if not rig.is_mosquitto:
-        with Rig(rig.program) as other:
-            floor = "one shard", cpu_per_message(other, other.broker({"shards": 1}), count)
+    seconds = cpu_per_message(rig, rig.broker(), count)
+    # A message and its acknowledgement each wake a shard. Half of the messages also go to the reader's shard and back.
+    own, other = (rig.bare(paths, count)["cpu_us"] / 1e6 for paths in ("s0", "s0,t0,s0"))
+    floor = ("bare", own + (own + other) / 2)
     yield Timing("CPU: a message a second from each, to a persistent reader", seconds, floor)

@@ -2,6 +2,8 @@
 """Starts the brokers and clients of one run of a scenario, and ends them afterwards."""
 
 import contextlib
+import json
+import os
 import shutil
 import subprocess
 import tempfile
@@ -67,16 +69,13 @@ class Rig(contextlib.ExitStack):
                 return broker
             deadline.pause()
 
-    def three_nodes(self, settings: dict[str, Any] | None = None) -> list[SpawnedBroker]:
-        """A cluster with default settings beside these, whose stores have their copies."""
-        options = {
-            "shards": DEFAULT_SHARDS,
-            "level": "info",
-            "program": self.program,
-            "more": self.operator.settings | (settings or {}),
-        }
-        cluster = Cluster(3, directory=self.folder, store="fjall", at_once=True, **options)
+    def three_nodes(self, settings: Callable[[int], dict[str, Any]] = lambda _: {}) -> list[SpawnedBroker]:
+        """A cluster whose stores have their copies. Each node has default settings beside `settings(place)`."""
+        options = {"shards": DEFAULT_SHARDS, "level": "info", "program": self.program}
+        cluster = Cluster(0, places=3, directory=self.folder, store="fjall", at_once=True, **options)
         self.callback(cluster.kill)
+        for place in range(3):
+            cluster.nodes.append(cluster.spawn(place, more=self.operator.settings | settings(place)))
         cluster.await_ready()
         cluster.await_votes()
         return cluster.nodes
@@ -93,6 +92,12 @@ class Rig(contextlib.ExitStack):
 
     def ctl(self, broker: Broker, *words: object, stdin: str = "") -> str:
         return self.command("ctl", url(broker), "--token-file", self.operator.token_file, *words, stdin=stdin)
+
+    def bare(self, paths: str, rate: float, needed: int = 1) -> dict[str, float]:
+        """The figures of `corqtt-bench hops`, which does only the wake-ups, datagrams and syncs along these paths."""
+        flags = [f"--needed={needed}", f"--rate={rate}", "--seconds=1"]
+        command = [os.environ["CORQTT_BENCH"], "hops", str(self.folder), *paths.split(), *flags]
+        return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
     def api(self, broker: Broker) -> Api:
         return bearer(broker, self.operator.token)

@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clients that wait for each answer, which in turn waits for a commit of the store or the cluster."""
 
-import json
 import os
 import selectors
 import statistics
-import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 
@@ -19,12 +17,9 @@ from wide.scenario import Timing, scenario
 REQUESTS = 3_000
 SYNCS = 200
 VISITS_PER_SECOND = 100
-# For `corqtt-bench hops`: a commit of a single broker; a follower's entry of the main Raft, and a commit of a store with copies.
-STORED = "s0,d0,s0"
-AGREED_AND_COPIED = (
-    "s0,l0,l1 then l1,d1,l1 l1,l0,d0,l0,l1 l1,l2,d2,l2,l1 then l1,l0 l1,l0,l1 l1,l2,l1 "
-    "then l0,s0,t0,d0,l0 then l0 l0,l1,d1,l1,l0 l0,l2,d2,l2,l0 then l0,t0,s0"
-)
+# For `Rig.bare`: a request that a shard answers itself, and a follower's entry of the main Raft.
+ANSWERED = "s0"
+AGREED = "s0,l0,l1 then l1,d1,l1 l1,l0,d0,l0,l1 l1,l2,d2,l2,l1 then l1,l0,s0 l1,l0,l1 l1,l2,l1"
 
 
 def ask_in_turn(clients: Sequence[Wire], request: Callable[[int, int], bytes]) -> list[float]:
@@ -98,13 +93,6 @@ def routes(rig: Rig, count: int) -> Iterator[Timing]:
     yield Timing("SUBACK for new filters, on three nodes", suback(rig.three_nodes()), ("one node", suback([rig.broker()])))
 
 
-def bare_seconds(rig: Rig, paths: str) -> float:
-    """The CPU time of the wake-ups, datagrams and syncs along these paths."""
-    flags = [f"--needed={1 if paths == STORED else 2}", f"--rate={VISITS_PER_SECOND}", "--seconds=1"]
-    command = [os.environ["CORQTT_BENCH"], "hops", str(rig.folder), *paths.split(), *flags]
-    return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)["cpu_us"] / 1e6
-
-
 @scenario(100, "devices")
 def visits(rig: Rig, count: int) -> Iterator[Timing]:
     def visit_all(nodes: Sequence[Broker]) -> None:
@@ -115,7 +103,11 @@ def visits(rig: Rig, count: int) -> Iterator[Timing]:
             wire.close()
             time.sleep(max(0, began + (number + 1) / VISITS_PER_SECOND - time.perf_counter()))
 
-    for where, start, paths in ("one node", lambda: [rig.broker()], STORED), ("three nodes", rig.three_nodes, AGREED_AND_COPIED):
+    for where, start, paths, needed in (
+        ("one node", lambda: [rig.broker()], ANSWERED, 1),
+        ("three nodes", rig.three_nodes, AGREED, 2),
+    ):
         visit_all(nodes := start())
         seconds = cpu_seconds(nodes, lambda nodes=nodes: visit_all(nodes)) / count
-        yield Timing(f"CPU: a persistent client returns and leaves, on {where}", seconds, ("bare", bare_seconds(rig, paths)))
+        floor = ("bare", rig.bare(paths, VISITS_PER_SECOND, needed)["cpu_us"] / 1e6)
+        yield Timing(f"CPU: a persistent client returns and leaves, on {where}", seconds, floor)

@@ -12,8 +12,7 @@ from typing import Any
 
 import yaml
 
-from harness.broker import DEFAULT_SHARDS, Broker
-from harness.cluster import Cluster
+from harness.broker import Broker
 from wide.loads import publishes, send_all
 from wide.operators import copy_and_sync
 from wide.rig import Rig, cpu_seconds
@@ -73,17 +72,9 @@ def nodes_with_own_files(rig: Rig, text: str, count: int) -> list[Broker]:
     def settings(place: int) -> dict[str, Any]:
         (file := rig.folder / f"users{place}" / "users.yml").parent.mkdir()
         file.write_text(text)
-        return auth(file) | rig.operator.settings
+        return auth(file)
 
-    if count == 1:
-        return [rig.broker(settings(0))]
-    cluster = Cluster(0, places=count, directory=rig.folder, store="fjall", shards=DEFAULT_SHARDS, program=rig.program)
-    rig.callback(cluster.kill)
-    for place in range(count):
-        cluster.nodes.append(cluster.spawn(place, more=settings(place)))
-        cluster.await_ready(place)
-    cluster.await_votes()
-    return cluster.nodes
+    return [rig.broker(settings(0))] if count == 1 else rig.three_nodes(settings)
 
 
 def import_time(rig: Rig, count: int, size: int) -> tuple[float, float]:
