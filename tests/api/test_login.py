@@ -14,6 +14,7 @@ import jwt
 import pytest
 import yaml
 
+from api.routes import eventually
 from crash.power import Power
 from harness import DEADLINE
 from harness.broker import SpawnedBroker, binary
@@ -220,6 +221,16 @@ def test_the_first_admin_outlives_a_power_cut(tmp_path):
     power.cut()
     assert {each: each.read_bytes() for each in path.parent.iterdir()} == files
     with running({}, arguments=flags) as broker:
+        assert log_in(broker, "admin", path.read_text().strip()).get(SESSION)["must_change"]
+
+
+def test_the_initial_password_outlives_a_first_start_that_wrote_no_state(tmp_path):
+    flags = [f"--storage-path={tmp_path}"]
+    with running({}, arguments=flags) as broker:
+        path = initial_password_file(broker)
+    (state := path.with_name("state.json")).unlink()
+    with running({}, arguments=flags) as broker:
+        eventually(state.exists, bool, "the state is written")
         assert log_in(broker, "admin", path.read_text().strip()).get(SESSION)["must_change"]
 
 

@@ -32,6 +32,7 @@ pub(super) const RECORD: &str = "dashboard";
 const USERS_FILE: &str = "users.json";
 const STATE_FILE: &str = "state.json";
 const STATE_FORMAT: u32 = 1;
+const FIRST_ADMIN: &str = "admin";
 const PASSWORD_FILE: &str = "initial-password";
 /// The generated password has 128 random bits, so a slow hash would protect nothing.
 const INITIAL_COST: u32 = 4;
@@ -366,12 +367,10 @@ impl AccountSync {
             with_checksum(&serde_json::to_string(&self.state)?),
         );
         let password_file = self.directory.join(PASSWORD_FILE);
-        let is_password_needed = self.state.accounts.has_initial_password();
+        let admin = self.state.accounts.get(FIRST_ADMIN);
+        let admin_hash = admin.map(|account| account.user.hash.clone());
         let written = blocking(move || {
-            if !is_password_needed {
-                // the file has usually been removed already
-                let _ = std::fs::remove_file(password_file);
-            }
+            remove_if_outdated(&password_file, admin_hash.as_deref());
             users::write_private(&path, bytes.as_bytes())
                 .with_context(|| format!("cannot write {}", path.display()))
         });
@@ -431,7 +430,7 @@ impl AccountSync {
         });
         match created.await {
             Ok((hash, password)) => {
-                let mut admin = User::new("admin", Role::Admin);
+                let mut admin = User::new(FIRST_ADMIN, Role::Admin);
                 admin.set_password(hash, true);
                 accounts.add_first_admin(admin);
                 Some(password)
@@ -479,6 +478,18 @@ pub(super) fn create_files(
         &directory.join(STATE_FILE),
         with_checksum(&serde_json::to_string(&state)?).as_bytes(),
     )
+}
+
+/// Removes the file with the initial password, unless the first admin still has that password. The hash decides, because a
+/// first start may have ended before it wrote the state file.
+fn remove_if_outdated(password_file: &Path, admin_hash: Option<&str>) {
+    let Ok(password) = std::fs::read_to_string(password_file) else {
+        return;
+    };
+    if !admin_hash.is_some_and(|hash| bcrypt::verify(password.trim_end(), hash).unwrap_or(false)) {
+        // an outdated password opens nothing
+        let _ = std::fs::remove_file(password_file);
+    }
 }
 
 fn read_state(path: &Path) -> anyhow::Result<Option<State>> {
