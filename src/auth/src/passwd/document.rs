@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Edits the text of a users file. Only the lines of one user change, so comments and layout stay.
+//! Edits the text of a users file. Only the lines of one user change, and their comments move above them.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -429,7 +429,7 @@ impl Document {
         let edited = has_lines.then(|| Self::parse(&self.name, text).ok());
         edited.flatten().filter(is_as_intended).with_context(|| {
             format!(
-                "cannot edit {}: write `users:` on a line of its own, and begin each user on a new line below it",
+                "cannot edit {}: write `users:` on a line of its own, and begin each user on a new line below it; edit a user with a YAML anchor by hand",
                 self.name
             )
         })
@@ -465,8 +465,12 @@ impl Document {
             // entries that share a line overlap; the caller refuses that layout
             let kept = &lines[copied..replaced.start.max(copied)];
             kept.iter().for_each(|line| add(line));
-            let new = user.iter().flat_map(|user| user.lines(name, &indent));
-            new.for_each(|line| add(&line));
+            if let Some(user) = user {
+                let old = lines[replaced.clone()].iter();
+                let comments = old.filter_map(|line| comment_of(line));
+                comments.for_each(|comment| add(&format!("{indent}{comment}")));
+                user.lines(name, &indent).iter().for_each(|line| add(line));
+            }
             copied = replaced.end.max(copied);
         }
         lines[copied..].iter().for_each(|line| add(line));
@@ -481,6 +485,23 @@ impl Document {
 
 fn indentation(line: &str) -> usize {
     line.len() - line.trim_start_matches(' ').len()
+}
+
+/// The comment at the end of a line, with its `#`.
+fn comment_of(line: &str) -> Option<&str> {
+    let (mut quote, mut previous, mut is_escaped) = (None, ' ', false);
+    for (at, sign) in line.char_indices() {
+        match (quote, sign) {
+            (None, '#') if previous.is_whitespace() => return Some(&line[at..]),
+            // the last of these doubles a single quote
+            (None, '"' | '\'') if " \t[{,:'".contains(previous) => quote = Some(sign),
+            (Some(open), _) if open == sign && !is_escaped => quote = None,
+            _ => {}
+        }
+        is_escaped = quote == Some('"') && sign == '\\' && !is_escaped;
+        previous = sign;
+    }
+    None
 }
 
 /// The lines of the entry that begins at `first`. Comments behind it belong to the next entry.
@@ -541,6 +562,16 @@ mod tests {
         assert_eq!(
             edited(FILE, "a: \"#", Some("new")).expect("added"),
             FILE.replace("b\n", added)
+        );
+    }
+
+    #[test]
+    fn the_comments_of_a_changed_user_stay() {
+        let text = "users:\n  ann: # hall 3\n# rotated\n    password: \"a \\\" # b\" # old\n    tenant: t#1\n    roles: ['it''s # c']\n";
+        let changed = edited(text, "ann", Some("new")).expect("changed");
+        assert!(
+            changed.starts_with("users:\n  # hall 3\n  # rotated\n  # old\n  \"ann\":\n"),
+            "{changed}"
         );
     }
 
