@@ -5,11 +5,20 @@ from collections.abc import Iterator
 
 from harness import V311
 from harness.wire import SUBACK, UNSUBACK, subscribe, unsubscribe, will_of
-from wide.loads import leave_sessions, publishes, receive_all, send_all
+from wide.loads import leave_sessions, publishes, receive_all, send_all, work_off
 from wide.rig import Rig, cpu_seconds
 from wide.scenario import Timing, scenario
 
 MESSAGES = 10_000
+
+
+@scenario(20_000, "messages", mosquitto=True)
+def stream(rig: Rig, count: int) -> Iterator[Timing]:
+    broker = rig.broker()
+    (reader := rig.client(broker, "reader", clean=False)).subscribe("plant/#", 1)
+    publisher, messages = rig.client(broker), publishes(f"plant/{number % 100}" for number in range(count))
+    seconds = cpu_seconds([broker], lambda: work_off(publisher, [reader], messages))
+    yield Timing("CPU: a message of a gateway's stream to a persistent reader", seconds / count)
 
 
 @scenario(1_000, "devices", mosquitto=True)

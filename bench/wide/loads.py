@@ -3,6 +3,7 @@
 
 import contextlib
 import itertools
+import select
 from collections.abc import Iterable, Sequence
 
 from harness import V311
@@ -12,6 +13,7 @@ from harness.wire import PUBACK, PUBLISH, SUBACK, Wire, ack, connect, publish, s
 PAYLOAD = b"x" * 64
 # Messages that a publisher has in flight, and clients that connect at once.
 WINDOW = 250
+STALL_SECONDS = 30
 
 
 def publishes(topics: Iterable[str], *, retain: bool = False) -> list[bytes]:
@@ -34,6 +36,24 @@ def receive_all(subscriber: Wire, count: int) -> None:
         if not left or not subscriber.buffered():
             subscriber.send(*acks)
             acks.clear()
+
+
+def work_off(publisher: Wire, workers: Sequence[Wire], packets: Sequence[bytes]) -> None:
+    """The workers acknowledge each job as it comes. Returns when all are done, and the publisher has had its PUBACKs."""
+    by_socket = {wire.socket: wire for wire in (publisher, *workers)}
+    for window in itertools.batched(packets, WINDOW, strict=False):
+        publisher.send(*window)
+        left = 2 * len(window)
+        while left:
+            readable = select.select(by_socket, [], [], STALL_SECONDS)[0]
+            assert readable, "the jobs have stalled"
+            for wire in map(by_socket.__getitem__, readable):
+                found = [wire.receive()]
+                while wire.buffered():
+                    found.append(wire.receive())
+                left -= len(found)
+                if wire is not publisher:
+                    wire.send(*(ack(PUBACK, job.pid) for job in found if job.kind == PUBLISH))
 
 
 def leave_sessions(brokers: Sequence[Broker], count: int) -> None:
