@@ -32,6 +32,6 @@ impl Writer {
         if is_low && !was_low {
             log::warn!(store:% = reserve.directory().display(), free_bytes = free, disk_bytes = total; "the store's disk is nearly full: free some space, or messages will be refused or dropped");
         }
-        self.raise_queue_limit_for_room(free);
+        self.raise_queue_limit_for_room(free, total);
     }
 }

@@ -93,10 +93,12 @@ fn disk_usage(directory: &Path) -> u64 {
 }
 
 impl Writer {
-    /// Follows a disk that gains room. The store's own rows count as room, so writing them changes nothing.
-    pub(super) fn raise_queue_limit_for_room(&mut self, free_bytes: u64) {
-        let room_bytes = free_bytes + self.metrics.used_bytes.load(Relaxed);
-        self.queue_limit.follow_room(room_bytes);
+    /// Follows a disk that gains room. The store's own rows and its reserve count as room, as they do at the start.
+    pub(super) fn raise_queue_limit_for_room(&mut self, free_bytes: u64, disk_bytes: u64) {
+        let reserve = self.reserve.as_ref().filter(|own| own.is_allocated());
+        let own_bytes = self.metrics.used_bytes.load(Relaxed) + reserve.map_or(0, Reserve::bytes);
+        self.queue_limit
+            .follow_room(disk_bytes.min(free_bytes + own_bytes));
     }
 
     /// Tells the shards that the queued bytes show the trimming in these batches.
