@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A single broker with a damaged file: it keeps running, alters no message, and reports each loss."""
 
+import contextlib
 import functools
 import subprocess
 
@@ -11,6 +12,7 @@ from damage import kinds
 from damage.load import EVENTS, LIMITS, own_scrub, scrub, send, store_queues, take_queue, write_filler
 from harness import DEADLINE, Deadline
 from harness.broker import SpawnedBroker, binary
+from harness.cluster import Cluster, get
 from harness.redis import store_flags
 
 SESSIONS, MESSAGES = 6, 800
@@ -96,6 +98,25 @@ def test_one_bit_costs_at_most_a_hundredth_of_100_mb(spawn, tmp_path, store, kin
     lost = missing(broker, topics, messages)
     print(f"lost {lost} of {sessions * messages}")
     assert lost <= sessions * messages / 100
+
+
+def test_a_sigterm_outlasts_the_restart_for_a_repair(tmp_path):
+    # a node drains for that long only while a peer runs
+    cluster = Cluster(
+        2, directory=tmp_path, store="fjall", at_once=True, cluster={"replicas": 1}, env={"CORQTT_DRAIN_DELAY": "600"}
+    )
+    try:
+        node = cluster.nodes[1]
+        node.terminate()
+        node.await_line("server draining")
+        kinds.damage(tmp_path / "1", kinds.of_broker("fjall")["catalogue"], "flip", 1)
+        # the restart may come before the answer
+        with contextlib.suppress(ConnectionError):
+            get(node, "/api/v1/scrub", method="POST")
+        node.await_line("begins anew to repair")
+        assert node.wait() == 0
+    finally:
+        cluster.kill()
 
 
 def offline(*arguments):

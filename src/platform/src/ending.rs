@@ -11,6 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::logging::{FatalError, LogHandle};
+use crate::signals;
 
 /// The log, so that any thread can flush it before a restart.
 static LOG: OnceLock<LogHandle> = OnceLock::new();
@@ -38,7 +39,7 @@ pub fn fail(why: String) {
     }
 }
 
-/// Begins anew, and recovers as after a crash.
+/// Begins anew, and recovers as after a crash. A process that was told to stop ends during that start.
 pub fn restart(why: String) {
     if !threads::end(Ending::Restart(why)) {
         let why = format!(
@@ -63,8 +64,6 @@ fn replace_process() -> std::io::Error {
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let mut again = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut words = std::env::args_os();
-    again
-        .arg0(words.next().unwrap_or_default())
-        .args(words)
-        .exec()
+    again.arg0(words.next().unwrap_or_default()).args(words);
+    signals::keep_stop_across(|| again.exec())
 }

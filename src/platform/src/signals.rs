@@ -6,7 +6,11 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use corqtt_port::locks::lock;
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::unistd::Pid;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::retry_on_intr;
 
 use crate::logging;
 
@@ -14,6 +18,10 @@ use crate::logging;
 const FORCE_EXIT_AFTER: Duration = Duration::from_secs(1);
 /// Signals that follow each other more closely are one request, such as to a process and to its group.
 const REPEATED_AFTER: Duration = Duration::from_millis(100);
+
+/// The SIGTERM or SIGINT that this process has received. Signals are read only under this lock, so each is either here or
+/// still pending.
+static STOP: Mutex<Option<Signal>> = Mutex::new(None);
 
 /// Receives the process's signals. The start may take long with a large store, so SIGTERM and SIGINT end the process at once
 /// until `wait_for_broker` is called. That is safe: the store is unchanged, or in the same state as after a crash.
@@ -50,6 +58,7 @@ impl Signals {
 
     /// Starts the thread that receives the signals in `all`. Every thread must have blocked them.
     pub fn take(all: SigSet, log: &logging::LogHandle) -> std::io::Result<Self> {
+        let pending = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         let (to, received) = mpsc::channel();
         let has_started = Arc::new(Mutex::new(false));
         let (is_started, log) = (has_started.clone(), log.clone());
@@ -58,9 +67,9 @@ impl Signals {
         let take = move || {
             let mut draining: Option<Instant> = None;
             loop {
-                let signal = match all.wait() {
-                    Ok(signal) => signal,
-                    Err(nix::errno::Errno::EINTR) => continue,
+                let signal = match receive(&pending) {
+                    Ok(Some(signal)) => signal,
+                    Ok(None) => continue,
                     Err(error) => {
                         log::error!("waiting for signals failed: {error}");
                         Signal::SIGTERM
@@ -100,6 +109,29 @@ impl Signals {
             has_started,
             is_repeated,
         })
+    }
+}
+
+/// Waits for a signal. `None`: the wake-up was spurious.
+fn receive(pending: &SignalFd) -> std::io::Result<Option<Signal>> {
+    retry_on_intr(|| poll(&mut [PollFd::new(pending, PollFlags::IN)], None))?;
+    let mut stop = lock(&STOP);
+    let Some(info) = pending.read_signal()? else {
+        return Ok(None);
+    };
+    let signal = Signal::try_from(info.ssi_signo.cast_signed())?;
+    if signal != Signal::SIGHUP {
+        *stop = Some(signal);
+    }
+    Ok(Some(signal))
+}
+
+/// Calls `exec` with any request to stop pending, so that the new program receives it.
+pub(crate) fn keep_stop_across(exec: impl FnOnce() -> std::io::Error) -> std::io::Error {
+    let stop = lock(&STOP);
+    match stop.map(|signal| kill(Pid::this(), signal)) {
+        Some(Err(error)) => error.into(),
+        _ => exec(),
     }
 }
 
