@@ -27,6 +27,12 @@ def test_hundreds_of_clients_fit_into_512_open_files(spawn, tmp_path, store):
         wire.close()
 
 
+def test_a_small_memory_max_brings_no_warning_about_the_cache(spawn, tmp_path, store):
+    conf = yaml.safe_dump({"mqtt": {"limits": {"memory-max": "32MiB"}}})
+    broker = spawn(conf=conf, arguments=store_flags(store, tmp_path), level="info")
+    assert [line for line in broker.lines if "WARN" in line and "cache" in line] == []
+
+
 def test_a_large_message_fits_into_a_small_memory_max_or_is_refused(spawn, tmp_path, store):
     conf = yaml.safe_dump({"mqtt": {"limits": {"memory-max": "32MiB"}}})
     broker = spawn(conf=conf, arguments=store_flags(store, tmp_path), level="info", shards=1)

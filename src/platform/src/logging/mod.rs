@@ -125,6 +125,11 @@ fn logger(
         .filter_module("memberlist", LevelFilter::Off)
         // any remote host can make rustls warn at any rate; the shards log failed handshakes at a bounded rate
         .filter_module("rustls", LevelFilter::Off)
+        // fjall splits its cache by the number of CPUs, and warns for each table at each open if the parts are below 1 MB
+        .filter_module(
+            "lsm_tree::tree",
+            settings.level.filter().min(LevelFilter::Error),
+        )
         .format(move |buffer, record| {
             let line = format::line(log_format, clock::now(), record);
             writer::write_framed(buffer, record.level(), &line)
