@@ -532,10 +532,10 @@ mqtt:
   # first node of a new cluster; force founds one even where seeds answer
   # takes false/0/no/off, true/1/yes/on, force; flag --raft-bootstrap
   #raft-bootstrap: false
-  # raft-bootstrap founds a cluster only when more than half of the seeds answer that they have none; list
-  # every node in members, this one too
+  # raft-bootstrap founds a cluster only when more than half of this node and its seeds have none; list every
+  # node in members
   # takes true or false; flag --bootstrap-majority
-  #bootstrap-majority: false
+  #bootstrap-majority: true
   # a node with an empty raft-dir removes a dead member of its own name and joins in its place; it waits until
   # that member's store is adopted from its copies, and gives up a store without any
   # takes true or false; flag --replace-dead

@@ -5,7 +5,7 @@
 # others', secret-file, and mqtt.tcp to ":1883".
 cluster:
   node-name: c01
-  # founds the cluster, unless one answers
+  # founds the cluster once another node answers that it has none
   raft-bootstrap: true
   members: ["127.0.0.1:7947", "127.0.0.1:7948"]
   bind-port: 7946

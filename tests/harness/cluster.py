@@ -71,6 +71,8 @@ class Cluster:
             "node-name": name or f"node{place + 1}",
             "raft-dir": str(directory / "raft"),
             "raft-bootstrap": "force" if self.at_once and not self.nodes else place == 0,
+            # each node is up before the next one starts
+            "bootstrap-majority": False,
             "bind-addr": self.host(place),
             "members": [seed for at, seed in enumerate(seeds) if at != place],
             **self.ports[place],

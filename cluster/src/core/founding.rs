@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides whether a node with `bootstrap-majority` founds a cluster.
+//! Decides whether a node with `raft-bootstrap` and an empty Raft directory founds a cluster.
 //!
-//! Silence proves nothing: the seeds of a node that lost its disk may be down or slow. A seed other than this node counts
-//! only while this node has a link on which that seed said that it has no cluster. The seeds that do not count are then too
-//! few to be the majority of another cluster of the same nodes. One sign of a cluster, from any node, outweighs all answers.
+//! Silence proves nothing: the seeds of a node that lost its disk may be down or slow. A seed counts only while this node has
+//! a link on which that seed said that it has no cluster. If those seeds and this node are a majority, the others are too few
+//! to be the majority of another cluster of the same nodes. One sign of a cluster, from any node, outweighs all answers.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,11 +21,14 @@ use crate::entry::NodeId;
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 impl Shared {
-    /// Returns true once a majority of the seeds has had no cluster for `steady`, and no would-be founder with a lower id
-    /// was seen meanwhile. The wait lets slower seeds report a cluster. Returns false if there is a cluster to join.
+    /// Returns true once a majority of this node and its seeds has had no cluster for `steady`, and no would-be founder with
+    /// a lower id was seen meanwhile. The wait lets slower seeds, and members that look for this node, report a cluster.
+    /// Returns false if there is a cluster to join.
     pub(super) async fn await_majority_without_cluster(&self, steady: Duration) -> bool {
-        let seeds: BTreeSet<&str> = self.settings.seeds.iter().map(String::as_str).collect();
-        let needed = seeds.len() / 2 + 1;
+        let seeds = match self.settings.join_policy.needs_majority {
+            true => BTreeSet::from_iter(self.settings.seeds.iter().map(String::as_str)),
+            false => BTreeSet::new(),
+        };
         let (mut majority_since, mut logged) = (None, None);
         loop {
             // resolve names first: a look-up may take seconds, and the seeds' answers must be fresh
@@ -33,9 +36,15 @@ impl Shared {
             if self.knows_of_cluster() {
                 return false;
             }
-            let answered = addresses.iter().filter_map(|seed| self.answered_none(seed));
             // two names of one node are one answer
-            let answered = answered.collect::<BTreeSet<_>>().len();
+            let (mut nodes, mut silent) = (BTreeSet::from([self.me]), 0);
+            for (seed, addresses) in seeds.iter().zip(&addresses) {
+                match self.answered_none(addresses) {
+                    Some(node) => nodes.extend([node]),
+                    None => silent += usize::from(!self.is_alias(seed, addresses)),
+                }
+            }
+            let (answered, needed) = (nodes.len(), nodes.len().midpoint(silent) + 1);
             if logged.replace(answered) != Some(answered) && answered < needed {
                 log::info!(answered = answered, needed = needed; "waiting for a majority of the seeds before founding a cluster");
             }
@@ -49,19 +58,27 @@ impl Shared {
     }
 
     /// Whether a live node with a lower id would also found a cluster if it finds none. That node goes first.
-    pub(super) fn sees_earlier_founder(&self) -> bool {
+    fn sees_earlier_founder(&self) -> bool {
         let founders = self.alive(|peer| peer.founds && peer.node < self.me);
         !founders.is_empty()
     }
 
-    /// Whether this node, or any node that it has seen alive or dead, has a cluster id.
+    /// Whether this node, any node that gossip has shown, or any linked node has a cluster id. Members dial a node that is back
+    /// within seconds long before they gossip with it again, since it still answers their probes.
     fn knows_of_cluster(&self) -> bool {
-        let seen = lock(&self.seen).clone();
-        let names_one = |(node, seen): (&NodeId, &Seen)| {
-            seen.metadata.cluster.is_some()
-                || matches!(cluster_of(&self.peers, *node), Some(Some(_)))
-        };
-        self.hello().cluster.is_some() || seen.iter().any(names_one)
+        let has_cluster = |seen: &Seen| seen.metadata.cluster.is_some();
+        let is_gossiped = lock(&self.seen).values().any(has_cluster);
+        let heard = Vec::from_iter(lock(&self.heard).keys().copied());
+        let names_one = |node| matches!(cluster_of(&self.peers, node), Some(Some(_)));
+        self.hello().cluster.is_some() || is_gossiped || heard.into_iter().any(names_one)
+    }
+
+    /// Whether a seed answers gossip at an address that no node advertises, as through NAT. It may be a node that counts
+    /// already, such as this one, so it counts neither for a majority nor against it.
+    fn is_alias(&self, seed: &str, addresses: &[SocketAddr]) -> bool {
+        let is_there = |seen: &Seen| addresses.contains(&seen.gossip);
+        let is_advertised = lock(&self.seen).values().any(is_there);
+        !is_advertised && lock(&self.join_failures).is_answering(seed)
     }
 
     /// The node at one of a seed's addresses, if that is this node, or is alive and has answered that it has no cluster.

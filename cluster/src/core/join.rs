@@ -106,29 +106,13 @@ impl Announcer {
     /// Looks for an existing cluster, and returns whether this node should found one. Among several would-be founders, the
     /// lowest id founds.
     async fn is_to_found(&self) -> bool {
-        let shared = &self.shared;
-        if shared.settings.join_policy.needs_majority {
-            if shared.await_majority_without_cluster(ASK_SEEDS).await {
-                return true;
-            }
-        } else {
-            while timeout(ASK_SEEDS, self.find_cluster()).await.is_err() {
-                if !shared.sees_earlier_founder() {
-                    return true;
-                }
-            }
+        if self.shared.await_majority_without_cluster(ASK_SEEDS).await {
+            return true;
         }
         // tell other would-be founders not to wait for this node
         let change = Box::new(|metadata: &mut NodeMetadata| metadata.founds = false);
         self.gossip.change_card(change).await;
         false
-    }
-
-    /// Waits until gossip shows a live node that belongs to a cluster.
-    async fn find_cluster(&self) {
-        while !self.shared.sees_cluster() {
-            sleep(RETRY).await;
-        }
     }
 
     /// Proposes the `Founded` entry. This node is the only voter.

@@ -15,7 +15,7 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 pub(super) const NO_CLUSTER: &str = "no cluster found; start exactly one node with --raft-bootstrap, or check --members, ports and secret";
 /// The same for a node that founds a cluster, or sees one that does.
 pub(super) const FOUNDING: &str = "no cluster found yet; a new one forms once most of its members are up, so if this lasts, check members, ports and secret";
-/// The same for a node with `bootstrap-majority`, whose fleet has a founder already.
+/// The same for a node with `replace-dead`, whose fleet has a founder already.
 pub(super) const AWAITS_PEERS: &str = "no cluster found yet; start the other nodes, and if this lasts, check members, ports and secret";
 /// The not-ready reason of a node that a seed or member refuses.
 pub(super) const WRONG_SECRET: &str =
@@ -75,6 +75,11 @@ impl JoinFailures {
             .iter()
             .filter(|seed| !self.failing.contains_key(*seed));
         self.reached.extend(reached.cloned());
+    }
+
+    /// Whether the last attempt has reached this seed.
+    pub(super) fn is_answering(&self, seed: &str) -> bool {
+        self.reached.contains(seed) && !self.failing.contains_key(seed)
     }
 
     /// The failures that have outlasted a start of all nodes, and are no matter of secrets.

@@ -21,16 +21,16 @@ use crate::replication::Replication;
 pub enum Bootstrap {
     /// Never founds a cluster; only joins one.
     No,
-    /// Founds a cluster if gossip shows none, and no node with a lower id would found one.
+    /// Founds a cluster if no node shows one, and no node with a lower id would found one.
     IfNone,
     /// Founds a cluster without asking the seeds.
     Force,
 }
 
-/// How a node with an empty Raft directory becomes a member where no operator watches, as under Kubernetes.
+/// How a node with an empty Raft directory becomes a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JoinPolicy {
-    /// With [`Bootstrap::IfNone`], more than half of the seeds must answer that they have no cluster.
+    /// With [`Bootstrap::IfNone`], more than half of this node and its seeds must have no cluster.
     pub needs_majority: bool,
     /// The node takes the place of a dead member of its own name.
     pub replaces_dead: bool,

@@ -182,7 +182,7 @@ impl Shared {
             || !self.alive(|peer| peer.founds).is_empty()
         {
             FOUNDING
-        } else if self.settings.join_policy.needs_majority {
+        } else if self.settings.join_policy.replaces_dead {
             AWAITS_PEERS
         } else {
             NO_CLUSTER

@@ -281,8 +281,7 @@ view! {
         pub peer_port: u16,
         pub members: Vec<Address> = "cluster.members",
         pub raft_bootstrap: RaftBootstrap = "cluster.raft-bootstrap",
-        /// With `raft-bootstrap: true`, the node founds a cluster only if more than half of `members` answer that they have
-        /// none.
+        /// With `raft-bootstrap: true`, the node founds a cluster only if more than half of itself and `members` have none.
         pub bootstrap_majority: bool = "cluster.bootstrap-majority",
         /// A node without cluster state may replace a dead member of the same name.
         pub replace_dead: bool = "cluster.replace-dead",

@@ -354,9 +354,9 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.raft-dir", Kind::Path, Derived("data/<node name>/raft"), "directory of raft's log and snapshots").flag("raft-dir"),
     key("cluster.raft-bootstrap", Kind::Choice(RaftBootstrap::CHOICES), Is("false"),
         "first node of a new cluster; force founds one even where seeds answer").flag("raft-bootstrap"),
-    key("cluster.bootstrap-majority", Kind::Bool, Is("false"),
-        "raft-bootstrap founds a cluster only when more than half of the seeds answer that they have none; list every node \
-         in members, this one too").flag("bootstrap-majority"),
+    key("cluster.bootstrap-majority", Kind::Bool, Is("true"),
+        "raft-bootstrap founds a cluster only when more than half of this node and its seeds have none; list every node in \
+         members").flag("bootstrap-majority"),
     key("cluster.replace-dead", Kind::Bool, Is("false"),
         "a node with an empty raft-dir removes a dead member of its own name and joins in its place; it waits until that \
          member's store is adopted from its copies, and gives up a store without any").flag("replace-dead"),

@@ -94,11 +94,6 @@ impl Builder<'_> {
             let text = "nodes link on loopback only without a shared secret; name one with --cluster-secret-file";
             self.refuse_even_default("cluster.bind-addr", text);
         }
-        let asks_seeds = cluster.bootstrap_majority && cluster.raft_bootstrap == RaftBootstrap::Yes;
-        if asks_seeds && cluster.members.is_empty() {
-            let text = "there are no seeds to ask; list every node with --members, this one too";
-            self.refuse_even_default("cluster.bootstrap-majority", text);
-        }
         if cluster.advertise_ip.is_unspecified() {
             let text = format!(
                 "{} is no address that other nodes can dial; name one of this machine with --advertise-ip",
