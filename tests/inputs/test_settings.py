@@ -194,3 +194,13 @@ def test_side_files_take_the_same_forms(tmp_path):
     assert status == 0, report
     assert "2 users of users.yml, auth-mode username" in report
     assert "Kafka topic t at k:9092, async: true" in report
+
+
+@pytest.mark.parametrize(
+    ("included", "cause"), [("shards: 1\nshards: 2\n", "twice"), (None, "cannot read")], ids=["invalid", "absent"]
+)
+def test_an_included_file_that_gives_nothing_is_the_only_problem(tmp_path, included, cause):
+    if included:
+        (tmp_path / "shared.yml").write_text(included + "cluster: {secret-file: secret}\n")
+    status, report = check_text(tmp_path, "include: shared.yml\ncluster: {bind-addr: 10.0.0.1, raft-bootstrap: true}\n")
+    assert (status, cause in report, "shared secret" in report) == (1, True, False), report

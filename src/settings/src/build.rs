@@ -41,6 +41,12 @@ impl Sources<'_> {
     ) -> Result<Settings, SettingsError> {
         let mut notices = Vec::new();
         let values = &self.layered(&mut notices, &mut problems);
+        // the checks would miss each key that the included file has
+        if values.lacks_included
+            && let Some(error) = SettingsError::of(std::mem::take(&mut problems))
+        {
+            return Err(error);
+        }
         Builder {
             program: self.program,
             values,

@@ -311,6 +311,8 @@ pub(super) struct Values {
     files: Vec<PathBuf>,
     /// Whether a file has the key `cluster`, even without anything below it.
     pub(super) has_cluster_block: bool,
+    /// The included file has given no value, because it cannot be read or parsed.
+    pub(super) lacks_included: bool,
 }
 
 /// Keys that only the log block of comqtt's older files has.
@@ -363,10 +365,16 @@ impl Values {
         });
         let (text, name, path) = match read {
             Ok(read) => read,
-            Err(why) => return problems.push(named.origin.problem(why)),
+            Err(why) => {
+                problems.push(named.origin.problem(why));
+                self.lacks_included = true;
+                return;
+            }
         };
-        let mut included = Self::default();
+        let (mut included, earlier) = (Self::default(), problems.len());
         included.take_text(&text, &name, problems);
+        self.lacks_included =
+            problems.len() > earlier && included.rows.is_empty() && included.lists.is_empty();
         problems.extend(included.problem("include", "an included file cannot include another one"));
         self.files.push(path);
         self.has_cluster_block |= included.has_cluster_block;
