@@ -4,6 +4,7 @@
 
 mod files;
 mod image;
+mod indexes;
 mod journal;
 mod leftovers;
 mod names;
@@ -31,6 +32,7 @@ use super::engine::{
     SpanRows, Table, Walk, note_damage, probe,
 };
 pub(crate) use files::verify;
+use indexes::RemovedKeys;
 use leftovers::Leftovers;
 pub(crate) use names::DIRECTORY;
 use options::table_options;
@@ -264,6 +266,7 @@ pub(crate) struct Fjall {
     /// What was committed since the journals were last measured.
     unmeasured_bytes: usize,
     reclaimer: Reclaimer,
+    removed_keys: RemovedKeys,
     pressure: Pressure,
     renewal: Renewal,
     budget: Budget,
@@ -308,6 +311,7 @@ impl Fjall {
             checks: false,
             unmeasured_bytes: MEASURED_EVERY_BYTES,
             reclaimer: Reclaimer::new(directory, flag),
+            removed_keys: RemovedKeys::default(),
             pressure: Pressure::default(),
             renewal: Renewal::new(),
         })
@@ -350,6 +354,20 @@ impl Fjall {
             true => self.renew_journal().map(drop),
             false => Ok(()),
         }
+    }
+
+    /// Starts to compact a table whose index holds many removed keys. Waits for the previous compaction, so that commits do not
+    /// outrun them.
+    fn limit_indexes(&mut self) -> Result<()> {
+        let open = self.open.as_ref().ok_or_else(closed)?;
+        let bytes_min = self.budget.memtable_bytes();
+        if let Some(table) = self.removed_keys.take_due(&open.keyspaces, bytes_min)
+            && (self.reclaimer).await_compaction(Instant::now() + ROOM_PATIENCE)
+        {
+            let started = (self.reclaimer).compact_table(&open.database, &open.keyspaces, table);
+            started.map_err(|error| self.failed(error))?;
+        }
+        Ok(())
     }
 
     /// A compaction or a backup would keep the database open.
@@ -590,6 +608,7 @@ impl Engine for Fjall {
         if self.unmeasured_bytes >= MEASURED_EVERY_BYTES {
             self.unmeasured_bytes = 0;
             self.limit_journal(false)?;
+            self.limit_indexes()?;
             if self.pressure.is_high(self.spare_bytes()) {
                 self.make_room()?;
             }
@@ -615,6 +634,7 @@ impl Engine for Fjall {
         for (table, key, value) in others.into_iter().chain(records) {
             self.reclaimer.count((table, key, value));
             self.renewal.count((table, key, value));
+            self.removed_keys.count((table, key, value));
             self.unmeasured_bytes += journal::ITEM_BYTES + key.len() + value.map_or(0, <[u8]>::len);
             let keyspace = &keyspaces[table as usize];
             match value {

@@ -204,6 +204,18 @@ impl Reclaimer {
         Ok(())
     }
 
+    /// Starts to compact one table, apart from any cycle; no compaction may be running.
+    pub(super) fn compact_table(
+        &mut self,
+        database: &Database,
+        keyspaces: &[Keyspace],
+        table: Table,
+    ) -> fjall::Result<()> {
+        self.end_compaction(database, keyspaces)?;
+        self.start_compaction(table, keyspaces[table as usize].clone(), RESERVE_BYTES);
+        Ok(())
+    }
+
     fn begin_cycle(&mut self, database: &Database, keyspaces: &[Keyspace]) -> fjall::Result<()> {
         for keyspace in keyspaces {
             keyspace.rotate_memtable()?;
