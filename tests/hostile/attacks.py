@@ -67,6 +67,8 @@ class Attack:
     limits: dict = field(default_factory=dict)
     memory_max: int = 512 * MIB
     small_memory_max: int = 256 * MIB
+    # the store, where the attack is on that
+    store: str | None = None
     # kinds of listeners beside TCP
     listeners: tuple = ()
     # hard limit of the broker's file descriptors
@@ -1041,7 +1043,7 @@ def retained_flood(front):
     wire.close()
 
 
-@attack("retained-unacknowledged", small={"count": 5_000}, full={"count": 12_000})
+@attack("retained-unacknowledged", small={"count": 5_000}, full={"count": 12_000}, store="fjall")
 def retained_unacknowledged(front):
     """A subscriber leaves its retained messages unacknowledged, while others with the longest topics come live."""
     publisher, subscriber = front.wire(V5), front.wire(V5)

@@ -40,7 +40,7 @@ class Target(SpawnedBroker):
     def __init__(self, attack, small, *, cpu=None):
         self.attack = attack
         self.memory_max = attack.small_memory_max if small else attack.memory_max
-        prefix, arguments = [], []
+        prefix, arguments = [], [f"--storage-way={attack.store}"] if attack.store else []
         if attack.descriptors:
             prefix += ["prlimit", f"--nofile={attack.descriptors}:{attack.descriptors}"]
         if cpu is not None:
@@ -77,7 +77,6 @@ class Target(SpawnedBroker):
             return None
         with urllib.request.urlopen("http://{}:{}/metrics".format(*self.http), timeout=DEADLINE) as answer:
             return answer.read().decode()
-
 
 
 class Attacker:

@@ -24,7 +24,7 @@ const OPERATIONS_MAX: usize = 1 << 18;
 /// With this many bytes of retained messages and wills in the batch, the store counts as far behind.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// With this many retained messages in the batch, further ones are refused, except for removals. The limit is needed because
-/// no publisher waits for those of QoS 0.
+/// those from other shards and nodes are never held.
 const RETAINED_MAX: usize = 100_000;
 
 /// The token of a commit that something waits for.

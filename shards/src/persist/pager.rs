@@ -232,7 +232,7 @@ impl Pager {
         bytes.max(PAGE_BYTES_MIN).min(self.limits.page_bytes_max)
     }
 
-    /// Counts a message that only the open batch keeps in memory.
+    /// Counts a message that only the open batch keeps in memory, or that the store is going to copy.
     pub(crate) fn count_unwritten(&mut self, id: Option<MessageId>, bytes: usize) {
         if id.is_none() || std::mem::replace(&mut self.counted, id) != id {
             self.unwritten_bytes += bytes;

@@ -38,6 +38,9 @@ use crate::persist::will_watermarks::WillWatermarks;
 use crate::slot::SessionSlot;
 use crate::waiter::Waiter;
 
+/// A store makes so many more copies of a key than of a value, for its index.
+const KEY_COPIES: usize = 3;
+
 /// The shard's side of its store.
 pub(crate) struct Persistence {
     store: StorePort,
@@ -208,6 +211,8 @@ impl Persistence {
 
     pub(crate) fn push_retained(&mut self, message: Arc<Message>, stamp: Stamp) {
         self.batch.count_retained(message.size());
+        let key_bytes = KEY_COPIES * message.topic.len();
+        self.pager.count_unwritten(None, message.size() + key_bytes);
         self.push(Op::Retained { message, stamp });
     }
 

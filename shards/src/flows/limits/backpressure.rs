@@ -54,7 +54,8 @@ pub(crate) fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
 }
 
 impl Shard {
-    /// Holds a QoS 1 or 2 PUBLISH, or one that is delayed or that a sink, a webhook or Kafka stores, if a path that it takes has no room. Returns whether it did.
+    /// Holds a QoS 1 or 2 PUBLISH, or one that is retained or delayed or that a sink, a webhook or Kafka stores, if a path that
+    /// it takes has no room. Returns whether it did.
     /// `bytes` is the packet, and `whole` the buffer of a large one.
     #[inline]
     pub(crate) fn holds_publish(
@@ -85,7 +86,9 @@ impl Shard {
             outlets.any(|outlet| outlet.output().is_stored())
         });
         let is_delayed = self.delay_of(slot, publish).is_some();
-        if publish.qos == QoS::AtMostOnce && copies.is_empty() && !is_spooled && !is_delayed {
+        let is_stored =
+            is_spooled || is_delayed || publish.retain && publish.qos == QoS::AtMostOnce;
+        if publish.qos == QoS::AtMostOnce && copies.is_empty() && !is_stored {
             return false;
         }
         let key = self.connections.key(slot);
@@ -105,7 +108,7 @@ impl Shard {
         if publish.qos > QoS::AtMostOnce && !is_delayed {
             needs = self.needs(topic, size, publish.retain);
         }
-        if is_spooled || is_delayed {
+        if is_stored {
             needs.push((Destination::Store, size as u64 + MESSAGE_BYTES));
         }
         for copy in copies {
@@ -235,7 +238,7 @@ impl Shard {
             STORE_OPERATIONS_MAX,
             0,
         );
-        // nothing else bounds the memory of paged-out messages, which other shards' publishers add to a batch too
+        // nothing else bounds the memory of paged-out and retained messages, which other shards' publishers add to a batch too
         self.persistence.pager_mut().report_unwritten();
         let (unwritten, unwritten_max) = self.persistence.pager().unwritten();
         if unwritten > 0 && !holds_nobody {
