@@ -100,6 +100,7 @@ impl Shard {
         if !self.groups.is_on() || self.groups.has_declared_at(changes) {
             return;
         }
+        self.configure_declared_groups();
         let declared = self.node.declared_groups();
         let filters = declared.filter_map(|(_, filter)| filter.map(Arc::from));
         self.groups.declare(filters.collect(), changes);

@@ -20,9 +20,7 @@ impl Shard {
 
     /// At the start, at a reload and with each sweep.
     pub(crate) fn tend_outputs(&mut self) {
-        if self.outputs.sees_tenants_change(self.node.declarations()) {
-            self.configure_declared_groups();
-        }
+        self.configure_declared_groups();
         let pager = self.persistence.pager();
         let stored_bytes = pager.usage().map_or(0, |usage| usage.limit(pager.limits()));
         let limits = &self.config.mqtt.limits;
@@ -42,7 +40,11 @@ impl Shard {
         self.measure_outputs();
     }
 
-    fn configure_declared_groups(&self) {
+    /// Precedes a declared group's first segment, whose queue would otherwise count as that of a removed output.
+    pub(crate) fn configure_declared_groups(&mut self) {
+        if !self.outputs.sees_tenants_change(self.node.declarations()) {
+            return;
+        }
         let groups = self
             .node
             .declared_groups()
