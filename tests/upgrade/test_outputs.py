@@ -13,6 +13,7 @@ from outputs.letters import Picky
 pytestmark = pytest.mark.full
 
 COUNT = 50
+ADOPTED = "all sessions of a dead node are adopted node=node1"
 
 
 @pytest.fixture
@@ -78,17 +79,33 @@ def test_a_node_of_the_release_leaves_and_hands_its_backlogs_to_upgraded_nodes(s
     verify(site, webhook)
 
 
-@pytest.mark.parametrize("upgraded", [1, 2])
-def test_an_upgraded_node_dies_while_nodes_of_the_release_remain(site, webhook, upgraded):
-    for place in range(upgraded):
-        replace(site, place)
+def lose_the_first_upgraded_node(site):
     await_no_old_files(site.directory / "0")
     site.publish_everywhere(COUNT)
     site.lose(0)
     site.publish_everywhere(COUNT)
-    if upgraded == 1:
-        # only this build delivers from spools
-        replace(site, 1)
+
+
+def test_an_upgraded_node_dies_while_a_node_of_the_release_remains(site, webhook):
+    for place in (0, 1):
+        replace(site, place)
+    lose_the_first_upgraded_node(site)
+    verify(site, webhook)
+
+
+@pytest.mark.parametrize("upgrades_adopter", [True, False], ids=["adopter", "other"])
+def test_the_spools_that_a_node_of_the_release_adopts_are_delivered_whole_and_in_order(site, webhook, upgrades_adopter):
+    """The next node to be upgraded either finds them in its own store, or takes them from the running node of the release."""
+    replace(site, 0)
+    # each start adds a spool to every lane, and their order has to hold too
+    for _ in range(2):
+        site.publish(COUNT)
+        replace(site, 0)
+    lose_the_first_upgraded_node(site)
+    (adopter,) = (place for place in (1, 2) if any(ADOPTED in line for line in site.nodes[place].lines))
+    upgraded = adopter if upgrades_adopter else 3 - adopter
+    replace(site, upgraded)
+    site.asked = site.nodes[upgraded]
     verify(site, webhook)
 
 
