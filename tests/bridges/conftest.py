@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures of the bridges' tests."""
 
+import socket
+
 import pytest
 
 from bridges.testbed import Bed
-from harness import V5, V311, VERSION_NAMES
+from harness import DEADLINE, V5, V311, VERSION_NAMES
+from harness.transport import LOOPBACK
 
 
 @pytest.fixture
@@ -13,6 +16,13 @@ def bed(tmp_path):
         yield made
         for broker in made.brokers:
             print(broker.log_tail(20))
+
+
+@pytest.fixture
+def server():
+    with socket.create_server((LOOPBACK, 0)) as made:
+        made.settimeout(DEADLINE)
+        yield made
 
 
 @pytest.fixture(params=["mosquitto", "corqtt"])

@@ -3,20 +3,10 @@
 
 import socket
 
-import pytest
-
-from bridges.brokers import bridge, rule
+from bridges.brokers import bridge, report, rule
 from harness import DEADLINE, V311, wire
 from harness.http import Api
-from harness.transport import LOOPBACK
 from harness.wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, Wire
-
-
-@pytest.fixture
-def server():
-    with socket.create_server((LOOPBACK, 0)) as made:
-        made.settimeout(DEADLINE)
-        yield made
 
 
 def start(bed, server, *rules):
@@ -93,13 +83,17 @@ def test_a_repeat_after_pubrel_is_skipped_unless_the_remote_reuses_packet_ids(be
     remote.close()
 
 
-def test_ending_the_local_session_leaves_no_packet_id_open_at_the_remote(bed, server):
+def test_ending_the_local_session_purges_its_queue_and_misses_nothing_later(bed, server):
     site = start(bed, server, rule("#", qos=2))
-    remote = accept(server)
-    bed.client(site).publish("a", qos=2)
+    here, remote = bed.client(site), accept(server)
+    here.publish("begun", qos=2)
     pid = remote.expect(PUBLISH).pid
+    remote.close()
+    report(site, lambda found: found["state"] == "disconnected")
+    here.publish("queued", qos=2)
     Api(site).delete("/api/v1/client/session", id="$bridge:hub")
-    remote.expect_closed()
+    here.publish("later", qos=2)
     remote = accept(server, present=True)
-    assert remote.expect(PUBREL).pid == pid
+    begun, later = remote.expect(PUBLISH), remote.expect(PUBLISH)
+    assert (begun.topic, begun.pid, later.topic) == ("begun", pid, "later")
     remote.close()

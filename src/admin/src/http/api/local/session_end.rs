@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Ends one session of this node.
 
-use corqtt_bridges::{BridgeKind, BridgeReport};
 use corqtt_shards::{Outcome, Probe};
 
 use super::clients::{ClientId, no_session};
@@ -10,7 +9,7 @@ use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
 
-/// How many purges, of up to 10 s each, one request spends on a sink's queue.
+/// How many purges, of up to 10 s each, one request spends on the queue of a bridge or sink.
 const PURGES_MAX: usize = 6;
 
 pub(crate) const END_SESSION: NodeRequest<String, ClientId> =
@@ -19,9 +18,9 @@ pub(crate) const END_SESSION: NodeRequest<String, ClientId> =
     });
 
 async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
-    if is_configured_sink(sources, id).await {
-        // without its subscriptions, the sink would miss acknowledged messages until it has subscribed again
-        purge_sink(sources, id).await?;
+    if is_configured_output(sources, id).await {
+        // without its subscriptions, a bridge or sink would miss acknowledged messages until it has subscribed again
+        purge_all(sources, id).await?;
         return Ok(ClientId { id: id.to_owned() });
     }
     let probe = |to| Probe::EndSession(sources.scope.id(id), to);
@@ -36,7 +35,7 @@ async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
     }
 }
 
-async fn purge_sink(sources: &Sources, id: &str) -> Result<(), Failure> {
+async fn purge_all(sources: &Sources, id: &str) -> Result<(), Failure> {
     for _ in 0..PURGES_MAX {
         if purge(sources, id).await?.complete {
             return Ok(());
@@ -44,12 +43,12 @@ async fn purge_sink(sources: &Sources, id: &str) -> Result<(), Failure> {
     }
     Err(Failure::unavailable(
         "the purge is not complete",
-        "only a part of the sink's queue was purged, since it is too long for one request; repeat the request",
+        "only a part of the queue was purged, since it is too long for one request; repeat the request",
     ))
 }
 
-async fn is_configured_sink(sources: &Sources, id: &str) -> bool {
+async fn is_configured_output(sources: &Sources, id: &str) -> bool {
     let id = sources.scope.id(id);
-    let is_it = |bridge: &BridgeReport| bridge.kind == BridgeKind::Sink && bridge.session == *id;
-    sources.bridge_reports().await.iter().any(is_it)
+    let reports = sources.bridge_reports().await;
+    reports.iter().any(|output| output.session == *id)
 }
