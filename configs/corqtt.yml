@@ -210,9 +210,10 @@ mqtt:
       # HTTP proxy that the connection goes through, as http://[USER:PASSWORD@]HOST:PORT
       # takes a URL that begins with http:// or https://; default: none
       #proxy:
-      # MQTT version towards the remote
-      # takes 3.1, 3.1.1, 5/5.0
-      #protocol: 3.1.1
+      # MQTT version towards the remote; only in 5.0 can it say that it refuses a message
+      # takes 3.1, 3.1.1, 5/5.0; default: 5, or 3.1.1 if the remote lacks 5 or the bridge has so far run
+      # without it
+      #protocol:
       # client id at the remote; each site needs its own
       # takes a text; default: generated for this site, and stored
       #client-id:

@@ -67,7 +67,7 @@ def test_the_options_of_a_bridge(migration):
         "connection ..:hub\naddress localhost\ntopic c"
     )
     first, second = migration.settings["mqtt"]["bridges"]
-    assert second["name"] == "_._hub-2"
+    assert (second["name"], second["protocol"]) == ("_._hub-2", "3.1.1")
     assert first == {
         "name": "_._hub",
         "address": ["mqtts://localhost:1883", "mqtts://[::1]:8883"],

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Connects to a remote broker, and says what to do if that fails.
 
+mod versions;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::num::NonZeroU16;
@@ -8,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use corqtt_codec::{Connect, PropertiesBuf, QoS, ReasonCode, UserProperties};
+use corqtt_codec::{Connect, PropertiesBuf, QoS, ReasonCode, UserProperties, Version};
 use corqtt_platform::blocking::blocking;
 use corqtt_port::locks::lock;
 use corqtt_settings::bridges::{Endpoint, MqttBridgeSettings};
@@ -23,6 +25,7 @@ use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::ClientRequestBuilder;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
+pub(super) use self::versions::Versions;
 use super::handshake::{self, Accepted, Failure};
 use super::limits::Limits;
 use super::link::{Link, Socket, Stream};
@@ -72,13 +75,13 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    pub(super) async fn try_addresses(self) -> Pass {
+    pub(super) async fn try_addresses(self, versions: Versions) -> Pass {
         if self.keeps_order {
             self.placement.await_earlier_messages().await;
         }
         let mut pass = Pass::default();
         for (index, endpoint) in self.settings.endpoints.iter().enumerate() {
-            match self.dial(index, &mut pass.is_in_doubt).await {
+            match self.dial(index, &versions, &mut pass.is_in_doubt).await {
                 Ok(dialed) => {
                     pass.dialed = Some(dialed);
                     break;
@@ -94,15 +97,23 @@ impl Dialer {
         self.open(&self.settings.endpoints[0]).await.is_ok()
     }
 
-    async fn dial(&self, endpoint: usize, is_in_doubt: &mut bool) -> anyhow::Result<Dialed> {
+    async fn dial(
+        &self,
+        endpoint: usize,
+        versions: &Versions,
+        is_in_doubt: &mut bool,
+    ) -> anyhow::Result<Dialed> {
         let settings = self.settings.clone();
         let password = blocking(move || password(&settings)).await?;
         let settings = &*self.settings;
         let mut via = PropertiesBuf::new();
         via.user_property(VIA_PROPERTY, &self.broker_id)?;
-        let mut connect = self.connect_packet(password.as_deref());
-        let mut has_via = settings.has_via && settings.version.is_v5();
+        let mut connect = self.connect_packet(versions.first(), password.as_deref());
+        let fallback = || self.connect_packet(Version::V311, password.as_deref());
+        let mut has_via = settings.has_via;
         loop {
+            let version = connect.version;
+            has_via &= version.is_v5();
             connect.user_properties = if has_via {
                 via.user_properties()
             } else {
@@ -114,7 +125,7 @@ impl Dialer {
                 self.placement.is_here(),
                 "this node is cut off from its cluster; see /readyz"
             );
-            let mut link = Link::new(stream, settings.version, self.local.packet_bytes_max);
+            let mut link = Link::new(stream, version, self.local.packet_bytes_max);
             let answer = timeout(
                 HANDSHAKE_TIMEOUT,
                 handshake::perform(&mut link, connect.clone()),
@@ -132,10 +143,14 @@ impl Dialer {
                         link,
                         accepted,
                         endpoint,
-                        echoes: !connect.bridge && !settings.version.is_v5(),
+                        echoes: !connect.bridge && !version.is_v5(),
                     });
                 }
                 Err(Failure::Refused(reason, text)) => (reason, text),
+                Err(Failure::NoMqtt) if versions.falls_back_unanswered(version, endpoint) => {
+                    connect = fallback();
+                    continue;
+                }
                 Err(Failure::NoMqtt) => bail!(
                     "the answer is no CONNACK; check the scheme and port in address, and protocol"
                 ),
@@ -151,50 +166,27 @@ impl Dialer {
                     if has_closed && std::mem::take(&mut has_via) {
                         continue;
                     }
+                    if has_closed && versions.falls_back_unanswered(version, endpoint) {
+                        connect = fallback();
+                        continue;
+                    }
                     return Err(no_connack(&error, &settings.endpoints[endpoint]));
                 }
             };
-            match (reason, &mut connect.will) {
-                (ReasonCode::UNSUPPORTED_PROTOCOL_VERSION, _) if connect.bridge => {
-                    connect.bridge = false
-                }
-                (ReasonCode::RETAIN_NOT_SUPPORTED, Some(will)) if will.retain => {
-                    will.retain = false
-                }
-                (ReasonCode::QOS_NOT_SUPPORTED, Some(will)) if will.qos > QoS::AtMostOnce => {
-                    will.qos = QoS::AtMostOnce
-                }
-                // Azure Event Grid takes no user properties in CONNECT
-                (
-                    ReasonCode::UNSPECIFIED_ERROR
-                    | ReasonCode::MALFORMED_PACKET
-                    | ReasonCode::PROTOCOL_ERROR
-                    | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
-                    _,
-                ) if has_via => has_via = false,
-                (ReasonCode::BAD_USER_NAME_OR_PASSWORD | ReasonCode::NOT_AUTHORIZED, _)
-                    if password
-                        .as_ref()
-                        .is_some_and(|password| password.trim() != password) =>
-                {
-                    bail!(
-                        "refused with {text}; the password begins or ends with a space or tab; if that is a mistake, remove it"
-                    )
-                }
-                _ => bail!("refused with {text}; {}", advice(reason)),
+            if reason == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION && versions.falls_back(version) {
+                connect = fallback();
+            } else if !ask_for_less(reason, &mut connect, &mut has_via) {
+                return Err(refusal(reason, &text, password.as_deref()));
             }
         }
     }
 
     /// The first CONNECT to try. A refusal may make [`Self::dial`] ask for less.
-    fn connect_packet<'a>(&'a self, password: Option<&'a str>) -> Connect<'a> {
+    fn connect_packet<'a>(&'a self, version: Version, password: Option<&'a str>) -> Connect<'a> {
         let settings = &*self.settings;
-        let mut connect = handshake::connect(
-            settings.version,
-            &settings.client_id,
-            settings.remote_state_topic(),
-        );
-        connect.bridge = settings.try_private && !settings.version.is_v5();
+        let mut connect =
+            handshake::connect(version, &settings.client_id, settings.remote_state_topic());
+        connect.bridge = settings.try_private && !version.is_v5();
         connect.clean_start = settings.clean_session;
         connect.session_expiry_secs =
             (!settings.clean_session).then_some(settings.session_expiry_secs);
@@ -259,6 +251,40 @@ impl Dialer {
             .await
             .map_err(|_| anyhow!("the handshake timed out; check the scheme and port in address"))?
     }
+}
+
+/// Takes out of a CONNECT what may have caused its refusal. Returns false if there is no such thing.
+fn ask_for_less(reason: ReasonCode, connect: &mut Connect<'_>, has_via: &mut bool) -> bool {
+    match (reason, &mut connect.will) {
+        (ReasonCode::UNSUPPORTED_PROTOCOL_VERSION, _) if connect.bridge => connect.bridge = false,
+        (ReasonCode::RETAIN_NOT_SUPPORTED, Some(will)) if will.retain => will.retain = false,
+        (ReasonCode::QOS_NOT_SUPPORTED, Some(will)) if will.qos > QoS::AtMostOnce => {
+            will.qos = QoS::AtMostOnce
+        }
+        // Azure Event Grid takes no user properties in CONNECT
+        (
+            ReasonCode::UNSPECIFIED_ERROR
+            | ReasonCode::MALFORMED_PACKET
+            | ReasonCode::PROTOCOL_ERROR
+            | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
+            _,
+        ) if *has_via => *has_via = false,
+        _ => return false,
+    }
+    true
+}
+
+fn refusal(reason: ReasonCode, text: &str, password: Option<&str>) -> anyhow::Error {
+    let is_login = matches!(
+        reason,
+        ReasonCode::BAD_USER_NAME_OR_PASSWORD | ReasonCode::NOT_AUTHORIZED
+    );
+    if is_login && password.is_some_and(|password| password.trim() != password) {
+        return anyhow!(
+            "refused with {text}; the password begins or ends with a space or tab; if that is a mistake, remove it"
+        );
+    }
+    anyhow!("refused with {text}; {}", advice(reason))
 }
 
 /// `key` is the setting that has the address.

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::dial::{Dialer, Pass};
+use super::dial::{Dialer, Pass, Versions};
 use super::flow::Blame;
 use super::identity::Identity;
 use super::letters::Resend;
@@ -34,6 +34,7 @@ enum Dialing {
 pub(super) struct Driver<'a> {
     relay: Relay<'a>,
     dialer: Dialer,
+    versions: Versions,
     identity: Identity,
     dialing: BoxFuture<'static, Dialing>,
     /// The end of the pause before the next pass.
@@ -46,6 +47,7 @@ pub(super) struct Driver<'a> {
 impl<'a> Driver<'a> {
     pub(super) fn new(relay: Relay<'a>, dialer: Dialer, identity: Identity) -> Self {
         Self {
+            versions: relay.versions(),
             relay,
             dialer,
             identity,
@@ -177,6 +179,8 @@ impl<'a> Driver<'a> {
             return Ok(());
         };
         self.relay.status.clear_notices();
+        self.versions
+            .note_connection(dialed.endpoint, dialed.accepted.limits.version);
         if dialed.endpoint == 0 {
             (self.dialing, self.return_interval) = (pending().boxed(), RETURN_MIN);
         } else {
@@ -236,11 +240,11 @@ impl<'a> Driver<'a> {
     }
 
     fn dial_after(&mut self, pause: Duration) {
-        let dialer = self.dialer.clone();
+        let (dialer, versions) = (self.dialer.clone(), self.versions.clone());
         self.dials_at = Instant::now() + pause;
         self.dialing = Box::pin(async move {
             sleep(pause).await;
-            Dialing::Ended(Box::new(dialer.try_addresses().await))
+            Dialing::Ended(Box::new(dialer.try_addresses(versions).await))
         });
     }
 }

@@ -19,6 +19,9 @@ use super::identity::Identity;
 
 /// The record that the remote has yet to get the retained messages again.
 const OWES_RETAINED: &str = "$SYS/bridge/retained";
+/// The record that the bridge asks for MQTT 5. One that has run without it stays with 3.1.1, since some remotes do not resume a
+/// session in another version.
+const PREFERS_V5: &str = "$SYS/bridge/v5";
 /// Begins the record of a remote topic whose value is to be fetched. QoS 1 says that this broker has deleted its own.
 const DIFFERS: &str = "$SYS/bridge/differs/";
 const DIFFERENCES_MAX: usize = 4096;
@@ -93,6 +96,7 @@ pub(super) struct Subscriptions {
     /// The start of the records of each address.
     prefixes: Vec<String>,
     records: BTreeMap<String, QoS>,
+    prefers_v5: bool,
     owes_retained: bool,
     differences: BTreeMap<String, QoS>,
     local_changes: Vec<Change>,
@@ -105,6 +109,10 @@ impl Subscriptions {
         identity: &Identity,
         existing: Vec<(String, QoS)>,
     ) -> Self {
+        let prefers_v5 = match settings.version {
+            Some(version) => version.is_v5(),
+            None => existing.is_empty() || existing.iter().any(|(filter, _)| filter == PREFERS_V5),
+        };
         let (mut records, mut plain): (BTreeMap<_, _>, BTreeMap<_, _>) = existing
             .into_iter()
             .partition(|(filter, _)| recorded_filter(filter).is_some());
@@ -117,6 +125,10 @@ impl Subscriptions {
         plain.remove(&id_record);
         // the id first, since a session with other subscriptions alone is one of an earlier release
         let mut local_changes = vec![Change::subscribe(&id_record, QoS::AtMostOnce)];
+        if prefers_v5 {
+            plain.remove(PREFERS_V5);
+            local_changes.push(Change::subscribe(PREFERS_V5, QoS::AtMostOnce));
+        }
         // then the new filters, so that a rule that was widened misses nothing
         local_changes.extend(
             wanted
@@ -138,6 +150,7 @@ impl Subscriptions {
         Self {
             prefixes: prefixes.collect(),
             records,
+            prefers_v5,
             owes_retained,
             differences,
             local_changes,
@@ -190,6 +203,10 @@ impl Subscriptions {
             self.records.remove(&filter);
             self.local_changes.push(Change::new(filter, None));
         }
+    }
+
+    pub(super) const fn prefers_v5(&self) -> bool {
+        self.prefers_v5
     }
 
     pub(super) const fn owes_retained(&self) -> bool {

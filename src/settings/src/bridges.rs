@@ -31,7 +31,8 @@ view! {
         /// At least one; the first is preferred.
         pub endpoints: Vec<Endpoint>,
         pub proxy: Option<Proxy>,
-        pub version: Version = "mqtt.bridges[].protocol",
+        /// `None` unless `protocol` is written.
+        pub version: Option<Version>,
         /// `corqtt-NAME` unless `has_client_id`. See [`Self::with_default_client_id`].
         pub client_id: String,
         pub has_client_id: bool,

@@ -181,7 +181,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.bridges[].tenant", Kind::Text, Preset::None, "tenant whose topics the bridge carries; * lets its rules name $tenants/NAME/TOPIC"),
     key("mqtt.bridges[].address", Kind::Texts, Preset::None, "URLs of the remote: mqtt://, mqtts://, ws:// or wss://; all but the first are fallbacks"),
     key("mqtt.bridges[].proxy", Kind::Url, Preset::None, "HTTP proxy that the connection goes through, as http://[USER:PASSWORD@]HOST:PORT"),
-    key("mqtt.bridges[].protocol", Kind::Choice(Version::CHOICES), Is("3.1.1"), "MQTT version towards the remote"),
+    key("mqtt.bridges[].protocol", Kind::Choice(Version::CHOICES), Derived("5, or 3.1.1 if the remote lacks 5 or the bridge has so far run without it"), "MQTT version towards the remote; only in 5.0 can it say that it refuses a message"),
     key("mqtt.bridges[].client-id", Kind::Text, Derived("generated for this site, and stored"), "client id at the remote; each site needs its own"),
     key("mqtt.bridges[].username", Kind::Text, Preset::None, "user name at the remote"),
     key("mqtt.bridges[].password", Kind::Secret, Preset::None, "password at the remote"),

@@ -10,7 +10,7 @@ use humantime::format_duration;
 
 use super::Relay;
 use crate::conflicts::{Conflict, Flows};
-use crate::dial::Dialed;
+use crate::dial::{Dialed, Versions};
 use crate::handshake::{describe, state_message};
 use crate::remote::Remote;
 use crate::requests::Request;
@@ -21,11 +21,15 @@ use crate::subscriptions::Change;
 const DOUBT_MS: u64 = 30_000;
 
 impl Relay<'_> {
+    pub(crate) fn versions(&self) -> Versions {
+        Versions::new(self.settings.version, self.subscriptions.prefers_v5())
+    }
+
     pub(crate) async fn attach(&mut self, dialed: Dialed, now_ms: u64) {
         let (endpoint, is_present) = (dialed.endpoint, dialed.accepted.has_session);
+        let version = dialed.accepted.limits.version;
         // 3.1 has no Session Present flag
-        let has_session =
-            is_present || self.settings.version == Version::V31 && !self.settings.clean_session;
+        let has_session = is_present || version == Version::V31 && !self.settings.clean_session;
         self.note_terms(&dialed);
         let mut remote = Remote::new(dialed, &self.settings, now_ms);
         let is_first = self.last_endpoint.is_none();
@@ -73,7 +77,7 @@ impl Relay<'_> {
             self.local.expect_replays();
         }
         (self.remote, self.connected_ms, self.is_draining) = (Some(remote), now_ms, false);
-        self.subscribe(!is_present || self.settings.version.is_v5(), now_ms);
+        self.subscribe(!is_present || version.is_v5(), now_ms);
         self.fetch(self.conflicts.open_fetches());
         self.publish_remote_state("1", now_ms);
     }

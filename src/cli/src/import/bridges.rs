@@ -97,10 +97,8 @@ fn bridge(
     let mut block = Map::default();
     block.set("name", name);
     block.set("address", urls(&addresses, is_tls)?);
-    block.set_some(
-        "protocol",
-        section.choice("bridge_protocol_version", &protocols)?,
-    );
+    let protocol = section.choice("bridge_protocol_version", &protocols)?;
+    block.set("protocol", protocol.unwrap_or("3.1.1"));
     block.set("client-id", client_id);
     if let Some(username) = section.text("remote_username")? {
         block.set("username", username);

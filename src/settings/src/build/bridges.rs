@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Settings of the bridges to other brokers.
 
-use corqtt_codec::TopicName;
+use corqtt_codec::{TopicName, Version};
 use corqtt_topics::{bridge_of_state_topic, is_node_local, is_system};
 
 use super::{Builder, is_node_name};
@@ -103,6 +103,7 @@ fn bridge(
         endpoints: endpoints.map_err(|why| format!("bridge {name}: address: {why}"))?,
         state_topic: values.bool(&key("notifications")).then_some(state_topic),
         identity: certificate.zip(private_key),
+        version: (values.named(&key("protocol"))).map(|_| values.get(&key("protocol"))),
         client_id,
         has_client_id: values.text(&key("client-id")).is_some(),
         has_state_topic: values.text(&key("notification-topic")).is_some(),
@@ -144,8 +145,11 @@ fn fault(bridge: &MqttBridgeSettings, earlier: &[MqttBridgeSettings]) -> Option<
         .is_some_and(|topic| is_system(topic) && bridge_of_state_topic(topic).is_none())
     {
         "below $SYS, notification-topic must be $SYS/broker/connection/NAME/state"
-    } else if has_password && bridge.username.is_none() && !bridge.version.is_v5() {
-        "a password needs a username before MQTT 5"
+    } else if has_password
+        && bridge.username.is_none()
+        && !bridge.version.is_some_and(Version::is_v5)
+    {
+        "a password needs a username, or protocol 5"
     } else if has_tls && bridge.endpoints.iter().all(|endpoint| !endpoint.is_tls) {
         "tls is for mqtts:// and wss://; this address would not be encrypted"
     } else if bridge
