@@ -8,12 +8,14 @@ from pathlib import Path
 import pytest
 import yaml
 
+from auth.test_tenants import Operator
 from cluster.sessions import HASTY, admitted, await_adoption, leave, resumed
 from cluster.testbed import running
 from harness import V5, V311, VERSIONS
 from harness.backup import corqtt
 from harness.broker import ExitedAtStart
 from harness.http import Api
+from harness.login import bearer
 from harness.redis import store_flags
 from harness.transport import listener
 from harness.wire import SUBACK, UNSUBACK, Wire, persistent, properties, publish, subscribe, unsubscribe, will_of
@@ -128,16 +130,25 @@ def test_why_shows_the_rewrites_and_a_filter_that_has_none(node, client):
 def test_rules_judge_the_brokers_layout(spawn, client, tmp_path):
     users = {"password-hash": 0, "users": {"7": {"password": "pw"}}, "acl": {"cp/%u/#": 3, "evse/#": 3}}
     (file := tmp_path / "users.yml").write_text(yaml.safe_dump(users))
-    node = spawn(listeners=LISTENERS, arguments=["--auth-way=username", "--auth-ds=file", f"--auth-path={file}"])
+    operator, flags = Operator(tmp_path), ["--auth-way=username", "--auth-ds=file", f"--auth-path={file}"]
+    node = spawn(listeners=LISTENERS, arguments=flags, conf=yaml.safe_dump(operator.settings))
+    api = bearer(node, operator.token)
     login = {"username": "7", "password": b"pw"}
-    device = client(node, OLD, will=will_of(V5, "evse/state/7"), **login)
+    device = client(node, OLD, client_id="device", will=will_of(V5, "evse/state/7"), **login)
     assert [device.publish(f"evse/meter/{name}", qos=1).reason for name in "78"] == [0x10, NOT_AUTHORIZED]
     device.send(subscribe(V5, 9, ("evse/+/7", 1), ("evse/+/8", 1), ("evse/start/+", 1)))
     assert device.expect(SUBACK).codes == [1, NOT_AUTHORIZED, NOT_AUTHORIZED]
+    problems = api.get("/api/v1/client", id="device")["problems"]
+    assert sorted(problem["topic"] for problem in problems) == ["cp/+/start", "cp/8/meter"]
     client(node, NEW, **login).publish("cp/7/start", qos=1)
     assert topics(device, 1) == ["evse/start/7"]
     with pytest.raises(AssertionError, match="connection refused"):
         client(node, OLD, will=will_of(V5, "evse/state/8"), **login)
+    leave(client(node, NEW, "evse/+/7", "evse/+/8", client_id="stored", **login, **persistent(V5)))
+    client(node, OLD, client_id="stored", **login, **persistent(V5))
+    found = api.get("/api/v1/client", id="stored")
+    assert sorted(found["client"]["topic_filters"]) == ["cp/7/+", "evse/+/7", "evse/+/8"]
+    assert [problem["topic"] for problem in found["problems"]] == ["cp/8/+"]
 
 
 @pytest.mark.full
@@ -184,6 +195,40 @@ def test_a_stored_session_keeps_the_layout_of_each_filter(spawn, client, tmp_pat
     assert returned(OLD)[1] == ["cp/7/start", "cp/8/start"]
 
 
+def test_a_resumed_session_gets_what_its_client_would_get_by_subscribing_again(node, client):
+    backend = client(node, NEW)
+
+    def returned(at, *published):
+        device = client(node, at, client_id="charger", **persistent(V5))
+        assert received(device) == []
+        for topic in published:
+            backend.publish(topic, qos=1)
+        return device, sorted(topic for topic, _ in received(device))
+
+    leave(client(node, NEW, "evse/+/7", "$share/g/evse/+/8", "cp/9/+", "evse/+/9", client_id="charger", **persistent(V5)))
+    assert returned(OLD, "cp/7/a", "cp/8/a", "cp/9/a")[1] == ["cp/9/a", "evse/a/7", "evse/a/8"]
+    # as after the pair is removed again
+    assert returned(NEW, "evse/b/7")[1] == ["evse/b/7"]
+    device, _ = returned(OLD)
+    device.send(unsubscribe(V5, 9, "evse/+/7"))
+    assert device.expect(UNSUBACK).codes == [0]
+    assert returned(OLD, "cp/7/c", "evse/c/7")[1] == []
+
+
+@pytest.mark.full
+def test_a_pair_that_is_added_applies_to_a_stored_session(spawn, client, tmp_path):
+    flags = store_flags("fjall", tmp_path / "store")
+    node = spawn(listeners=[LISTENERS[NEW]] * 2, arguments=flags)
+    leave(client(node, OLD, "evse/+/7", client_id="charger", **persistent(V5)))
+    node.kill()
+    node = spawn(listeners=LISTENERS, arguments=flags)
+    leave(client(node, OLD, client_id="charger", **persistent(V5)))
+    node.kill()
+    node = spawn(listeners=LISTENERS, arguments=flags)
+    client(node, NEW).publish("cp/7/stop", qos=1)
+    assert topics(client(node, OLD, client_id="charger", **persistent(V5)), 1) == ["evse/stop/7"]
+
+
 @pytest.mark.full
 def test_the_rewritten_filters_of_format_1_are_restored(spawn, client, tmp_path):
     """The dump's session has subscribed to `evse/+/7` and `cp/8/+`."""
@@ -221,6 +266,19 @@ def test_a_session_keeps_its_layout_through_a_hand_over_and_an_adoption(tmp_path
         # the node may have died before it stored the acknowledgements
         found = [topic for topic, _ in received(device) if topic not in ("evse/start/7", "cp/8/start")]
         assert found == ["evse/stop/7", "cp/8/stop"]
+
+
+@pytest.mark.full
+def test_a_session_from_another_node_gets_the_pairs_of_its_new_listener(tmp_path):
+    with running(tmp_path, listeners=LISTENERS[:2]) as cluster:
+        first, second, third = cluster.nodes
+        device, _ = admitted(first, V5, "charger")
+        device.subscribe("evse/+/7", 1)
+        leave(device)
+        device = resumed(second.endpoints[OLD], V5, "charger")
+        assert received(device) == []
+        assert admitted(third, V5, "backend")[0].publish("cp/7/start", qos=1).reason == 0
+        assert topics(device, 1) == ["evse/start/7"]
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,13 @@ impl FilterSet {
     #[inline]
     #[must_use]
     pub fn first_match(&self, topic: TopicName<'_>) -> Option<usize> {
-        let (root, topic) = (self.0.first()?, topic.as_str());
+        self.first_match_of_levels(topic.as_str())
+    }
+
+    /// As [`Self::first_match`], where a level may also be a wildcard, which only a wildcard matches.
+    #[inline]
+    pub(crate) fn first_match_of_levels(&self, topic: &str) -> Option<usize> {
+        let root = self.0.first()?;
         if !topic.starts_with('$') {
             return self.walk(0, Some(topic));
         }
@@ -87,7 +93,7 @@ impl FilterSet {
     }
 
     #[expect(clippy::indexing_slicing, reason = "nodes are never removed")]
-    fn insert(&mut self, filter: &str, position: usize) {
+    pub(crate) fn insert(&mut self, filter: &str, position: usize) {
         if self.0.is_empty() {
             self.0.push(Node::default());
         }

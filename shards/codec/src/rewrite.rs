@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-use crate::TopicFilter;
 use crate::namespace::split_share;
+use crate::{FilterSet, TopicFilter, TopicName};
 
 const PAIRS_MAX: usize = 64;
 const NAMES_MAX: usize = 8;
@@ -156,16 +156,25 @@ impl Rewrite {
         &self.broker.written
     }
 
-    /// Whether some topic matches both the filter and the clients' pattern.
+    /// Whether a filter that is not rewritten matches a topic in the clients' layout, and misses it in the broker's.
     #[must_use]
-    pub fn client_overlaps(&self, filter: TopicFilter<'_>) -> bool {
-        self.client.overlaps(filter)
-    }
-
-    /// Whether some topic matches both the filter and the broker's pattern.
-    #[must_use]
-    pub fn broker_overlaps(&self, filter: TopicFilter<'_>) -> bool {
-        self.broker.overlaps(filter)
+    pub fn is_missed_by(&self, filter: TopicFilter<'_>) -> bool {
+        // a topic of the pattern, with the filter's level wherever that is text
+        let mut own = filter.filter().split('/');
+        let levels = self
+            .client
+            .filter
+            .split('/')
+            .map(|level| match (level, own.next()) {
+                ("+", Some("+" | "#") | None) => "any level",
+                ("+", Some(text)) | (text, _) => text,
+            });
+        let (topic, mut rewritten) = (Vec::from_iter(levels).join("/"), String::new());
+        let matches =
+            |topic: &str| TopicName::parse(topic).is_ok_and(|topic| filter.matches(topic));
+        matches(&topic)
+            && translate(&self.client, &self.broker, &topic, &mut rewritten)
+            && !matches(&rewritten)
     }
 }
 
@@ -177,7 +186,12 @@ impl fmt::Display for Rewrite {
 
 /// The pairs of one listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rewrites(Vec<Rewrite>);
+pub struct Rewrites {
+    pairs: Vec<Rewrite>,
+    /// The patterns of each side, in the order of `pairs`.
+    clients: FilterSet,
+    brokers: FilterSet,
+}
 
 impl Rewrites {
     /// # Errors
@@ -198,7 +212,7 @@ impl Rewrites {
         if broker.starts_with('$') {
             return Err(InvalidRewrite::Reserved(broker.into()));
         }
-        let sides = self.0.iter().flat_map(|earlier| {
+        let sides = self.pairs.iter().flat_map(|earlier| {
             [
                 (&earlier.client, &pair.client),
                 (&earlier.broker, &pair.broker),
@@ -210,28 +224,32 @@ impl Rewrites {
                 return Err(InvalidRewrite::Overlap(earlier, new));
             }
         }
-        if self.0.len() == PAIRS_MAX {
+        if self.pairs.len() == PAIRS_MAX {
             return Err(InvalidRewrite::TooMany);
         }
-        self.0.push(pair);
+        self.clients.insert(&pair.client.filter, self.pairs.len());
+        self.brokers.insert(&pair.broker.filter, self.pairs.len());
+        self.pairs.push(pair);
         Ok(())
     }
 
     #[must_use]
     pub fn pairs(&self) -> &[Rewrite] {
-        &self.0
+        &self.pairs
     }
 
     /// Appends a client's topic in the broker's layout. Returns false, and leaves `out` as it is, if no pair applies.
     pub fn push_for_broker(&self, topic: &str, out: &mut String) -> bool {
-        let sides = self.0.iter().map(|pair| (&pair.client, &pair.broker));
-        translate(sides, topic, out)
+        let found = self.clients.first_match_of_levels(topic);
+        (found.and_then(|at| self.pairs.get(at)))
+            .is_some_and(|pair| translate(&pair.client, &pair.broker, topic, out))
     }
 
     /// The inverse of [`Self::push_for_broker`].
     pub fn push_for_client(&self, topic: &str, out: &mut String) -> bool {
-        let sides = self.0.iter().map(|pair| (&pair.broker, &pair.client));
-        translate(sides, topic, out)
+        let found = self.brokers.first_match_of_levels(topic);
+        (found.and_then(|at| self.pairs.get(at)))
+            .is_some_and(|pair| translate(&pair.broker, &pair.client, topic, out))
     }
 
     /// A client's topic in the broker's layout; `None` if no pair applies.
@@ -259,14 +277,10 @@ impl Rewrites {
 }
 
 #[inline]
-fn translate<'a>(
-    mut sides: impl Iterator<Item = (&'a Pattern, &'a Pattern)>,
-    subject: &str,
-    out: &mut String,
-) -> bool {
+fn translate(from: &Pattern, to: &Pattern, subject: &str, out: &mut String) -> bool {
     let start = out.len();
-    let found = sides.find_map(|(from, to)| Some((from.read(subject)?, to)));
-    let is_written = found.is_some_and(|(values, to)| to.write(&values, out).is_some());
+    let values = from.read(subject);
+    let is_written = values.is_some_and(|values| to.write(&values, out).is_some());
     if !is_written {
         out.truncate(start);
     }
@@ -312,6 +326,16 @@ mod tests {
             }
         }
         assert_eq!(all.filter_for_client("$SYS/shadow"), None);
+    }
+
+    #[test]
+    fn a_filter_that_fits_only_the_clients_layout_misses_the_pair() {
+        let all = rewrites(&[("evse/+kind/+id", "cp/+id/+kind")]).expect("a valid pair");
+        let pair = all.pairs().first().expect("a pair");
+        let misses = |filter: &&str| pair.is_missed_by(TopicFilter::trusted(filter));
+        let missing = ["evse/#", "+/cmd/7", "+/+/7", "$share/g/evse/cmd/#"];
+        assert!(missing.iter().all(misses));
+        assert!(!["#", "+/+/+", "cp/#", "other", "+/cmd"].iter().any(misses));
     }
 
     #[test]

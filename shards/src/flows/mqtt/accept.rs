@@ -391,6 +391,9 @@ impl Shard {
             }
             self.store_session(session, &terms.opening, !session_present);
         }
+        if session_present {
+            self.rewrite_subscriptions(session);
+        }
         self.secure_will(session, slot, &mut terms.opening);
         let waiter = Waiter::Connect(self.connections.key(slot));
         if is_stored || will_waits {

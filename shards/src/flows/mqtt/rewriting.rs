@@ -7,13 +7,15 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use corqtt_codec::{Connect, PublishProperties, QoS, Rewrites, TopicFilter};
+use corqtt_codec::{Connect, PublishProperties, QoS, ReasonCode, Rewrites, TopicFilter};
 use corqtt_port::handover::Filter;
 use corqtt_port::store::{NAMES_BYTES_MAX, Op};
 use corqtt_session::Will;
 use corqtt_topics::Subscription;
 
 use crate::flows::mqtt::connect::will_of;
+use crate::mqtt::filters::filter_work;
+use crate::mqtt::problems::ProblemKind;
 use crate::observe::probe::Rewriting;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -91,6 +93,62 @@ impl Shard {
         rewrites.filter_for_broker(written)
     }
 
+    /// Gives a resumed session the subscriptions that its client would get by subscribing again through its present listener.
+    /// The former ones stay, so the session also works if the pair is removed again, or on its former listener.
+    pub(crate) fn rewrite_subscriptions(&mut self, session: SessionSlot) {
+        let state = &self.sessions[session].session;
+        if state.rewrites().is_none() {
+            return;
+        }
+        let (topics, mut missing, mut work) = (self.router.topics(), Vec::new(), 0);
+        for (filter, sub) in topics.subscriptions(session.key()) {
+            work += filter_work(filter);
+            let written = self.as_written(session, filter);
+            if !state.is_rewritten(&written)
+                && let Some(filter) = self.qualify_rewritten(session, &written)
+                && mark_of(state.client_id(), &filter).is_some()
+                && !topics.is_subscribed(session.key(), TopicFilter::trusted(&filter))
+            {
+                missing.push((filter, sub));
+            }
+        }
+        self.budget.spend(work);
+        for (filter, sub) in missing {
+            self.subscribe_rewritten(session, TopicFilter::trusted(&filter), sub);
+        }
+        self.meter(session);
+        self.spread_interest();
+    }
+
+    fn subscribe_rewritten(
+        &mut self,
+        session: SessionSlot,
+        filter: TopicFilter<'_>,
+        sub: Subscription,
+    ) {
+        // an auth provider that judges each SUBSCRIBE cannot be asked without one
+        let allowed =
+            match !self.access.asks_subscribe() && self.rules_allow_subscription(session, filter) {
+                true => self.hooks_allow_subscription(session, filter),
+                false => Err(ReasonCode::NOT_AUTHORIZED),
+            };
+        if let Err(reason) = allowed {
+            self.count_problem(
+                session,
+                ProblemKind::SubscriptionRefused(reason),
+                1,
+                filter.full(),
+            );
+            return self.subscription_refused(session, filter.full(), reason);
+        }
+        self.router.subscribe(session, filter, sub);
+        if filter.is_shared() {
+            self.groups.handle_changed(filter.full());
+        }
+        self.record_subscription(session, filter, sub, false);
+        self.mark_rewritten(session, filter, true);
+    }
+
     /// Notes, in the store too, whether the subscription to this qualified filter gets its messages in the client's layout.
     pub(crate) fn mark_rewritten(
         &mut self,
@@ -155,13 +213,11 @@ impl Shard {
             if state.is_rewritten(&filter) {
                 let written = rewrites.filter_for_client(&filter);
                 report.filters.extend(written.map(|own| [own, filter]));
-            } else if pairs
-                .any(|pair| pair.client_overlaps(parsed) && !pair.broker_overlaps(parsed))
-            {
+            } else if pairs.any(|pair| pair.is_missed_by(parsed)) {
                 report.unrewritten.push(filter);
             }
         }
-        // a stored session keeps its filters from before the rewrite
+        // a resumed session has both forms of a filter from before its pair
         let is_repeated = |filter: &String| report.filters.iter().any(|[own, _]| own == filter);
         report.unrewritten.retain(|filter| !is_repeated(filter));
         Some(report)

@@ -284,6 +284,9 @@ impl Shard {
             let filter = match checked {
                 Ok(filter) => filter,
                 Err(reason) => {
+                    // the rules have judged the broker's layout
+                    let rewritten = self.rewrite_filter(session, filter);
+                    let filter = rewritten.as_deref().unwrap_or(filter);
                     let kind = ProblemKind::SubscriptionRefused(reason);
                     self.count_problem(session, kind, 1, filter);
                     // a limit has been logged already

@@ -112,6 +112,12 @@ impl Shard {
         }
     }
 
+    /// As [`Self::qualify_filter`], and also `None` if the filter is not rewritten.
+    pub(crate) fn qualify_rewritten(&self, session: SessionSlot, filter: &str) -> Option<String> {
+        let rewritten = self.rewrite_filter(session, filter)?;
+        Some(self.filter_in_view(session, &rewritten)?.into_owned())
+    }
+
     #[inline]
     fn filter_in_view<'a>(&self, session: SessionSlot, filter: &'a str) -> Option<Cow<'a, str>> {
         let entry = &self.sessions[session];
@@ -135,8 +141,7 @@ impl Shard {
         filter: &'a str,
     ) -> impl Iterator<Item = Cow<'a, str>> + use<'a> {
         let entry = &self.sessions[session];
-        let rewritten = (self.rewrite_filter(session, filter))
-            .and_then(|_| self.qualify_filter(session, filter));
+        let rewritten = self.qualify_rewritten(session, filter).map(Cow::Owned);
         let forms = match entry.member {
             // where the two layouts overlap, this is what another of the client's filters has become
             _ if rewritten.is_some() && entry.session.is_rewritten(filter) => [None, None],
