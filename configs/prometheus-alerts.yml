@@ -24,7 +24,7 @@ groups:
       - alert: CorqttMessagesKeepDropping
         expr: >-
           sum by (instance, reason) (
-          rate(corqtt_messages_dropped_total{reason=~"out-buffer|writes-pending|lane-full|queue-full-rejected|store-full|refused-by-client"}[5m])
+          rate(corqtt_messages_dropped_total{reason=~"out-buffer|writes-pending|lane-full|queue-full-rejected|store-full|unread-at-takeover|refused-by-client"}[5m])
           ) > 0
         for: 5m
         labels: {severity: warning}

@@ -36,8 +36,15 @@ impl Rate {
     /// Counts an event at `now_ns`. Returns the new `due_ns`, or as `Err` how long the event has to wait (ns).
     #[inline]
     pub(crate) fn take(self, due_ns: u64, now_ns: u64) -> Result<u64, u64> {
+        self.overdraw(due_ns, now_ns, 0)
+    }
+
+    /// As [`Rate::take`], with a burst that is longer by `overdraft_ns`.
+    #[inline]
+    pub(crate) fn overdraw(self, due_ns: u64, now_ns: u64, overdraft_ns: u64) -> Result<u64, u64> {
         let due_ns = due_ns.max(now_ns);
-        let (ahead_ns, room_ns) = (due_ns - now_ns, BURST_NS - self.interval_ns);
+        let ahead_ns = due_ns - now_ns;
+        let room_ns = BURST_NS + overdraft_ns - self.interval_ns;
         if ahead_ns <= room_ns {
             Ok(due_ns + self.interval_ns)
         } else {

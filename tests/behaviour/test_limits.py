@@ -9,6 +9,7 @@ import time
 import pytest
 import yaml
 
+from behaviour.test_slow_readers import dropped
 from harness import V5, V311, Deadline, unique
 from harness.client import World
 from harness.transport import CHOSEN
@@ -110,9 +111,7 @@ def test_message_expiry_is_limited(spawn):
     world.close()
 
 
-@pytest.mark.parametrize(
-    ("policy", "kept"), [("drop-oldest", [5, 6, 7, 8, 9]), ("drop-new", [0, 1, 2, 3, 4])], ids=str
-)
+@pytest.mark.parametrize(("policy", "kept"), [("drop-oldest", [5, 6, 7, 8, 9]), ("drop-new", [0, 1, 2, 3, 4])], ids=str)
 def test_queue_is_bounded(spawn, policy, kept):
     """Five of ten messages stay in the queue of a sleeping session."""
     world = World(spawn(conf=limits(queue_messages=5, queue_full=policy)), V5)
@@ -307,6 +306,30 @@ def test_a_reconnect_waits_for_the_last_messages_of_a_client_above_its_rate(spaw
     assert [reader.expect_message().payload for _ in range(15)] == [b"%d" % number for number in range(1, 16)]
     for client in (reader, first, second):
         client.close()
+
+
+@pytest.mark.parametrize(("count", "ending"), [(50, "open"), (50, "closed"), (200, "open")])
+def test_a_reconnect_reads_a_minutes_worth_ahead_of_the_rate_and_counts_the_rest(spawn, wire, count, ending):
+    own = spawn(conf=limits(publish_rate=1), shards=2)
+    reader, first, second = (wire(V311, own) for _ in range(3))
+    reader.connect()
+    reader.subscribe("t")
+    first.connect("pump", will=will_of(V311, "t", b"will"))
+    first.send(*(publish(V311, "t", b"%200d" % number) for number in range(count)), disconnect(V311))
+    assert int(reader.expect_message().payload) == 0
+    if ending == "closed":
+        first.close()
+    second.connect("pump")
+    deadline = Deadline("the metrics have the end of the first connection")
+    while not own.metric("corqtt_connections_closed_total"):
+        deadline.pause()
+    passed = count - dropped(own, "unread-at-takeover")
+    assert min(count, 61) <= passed < 100
+    assert [int(reader.expect_message().payload) for _ in range(1, passed)] == list(range(1, passed))
+    # the new connection pays for them
+    second.publish("t", b"late")
+    reader.publish("t", b"end")
+    assert reader.expect_message().payload == b"end"
 
 
 def test_retained_messages_are_limited(spawn, wire):

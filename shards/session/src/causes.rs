@@ -384,6 +384,10 @@ causes! {
         "the backlog to another shard or node was full",
         "check the nodes with corqtt ctl nodes, and find the busiest publishers with corqtt ctl top",
         LaneFull = "lane-full";
+    Unread "unread-at-takeover", Drops, Once,
+        "the publisher was far above its rate, and connected again before the broker had read its QoS 0 messages",
+        "slow the client down, have it use QoS 1, or raise publish-rate or its tenant's rate",
+        Unread = "unread-at-takeover";
     ReadDenied "read-denied", Discards, Once,
         "denied by its access rules",
         "narrow the subscriber's filter, or let it read the topic with corqtt ctl users acl",

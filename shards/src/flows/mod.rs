@@ -55,6 +55,7 @@ pub(crate) mod limits {
     pub(crate) mod backpressure;
     pub(crate) mod longest_queues;
     pub(crate) mod memory_max;
+    pub(crate) mod overdraft;
     pub(crate) mod pace;
     pub(crate) mod queued_bytes;
     pub(crate) mod reload;

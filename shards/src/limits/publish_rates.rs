@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Each session's allowance of `publish-rate`, and the connections that wait for it.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use corqtt_port::ConnectionKey;
 
@@ -10,6 +10,8 @@ use crate::slot::SessionSlot;
 
 /// The least growth of `left` between two sweeps of its expired entries.
 const LEFT_MIN: usize = 1024;
+/// How far ahead of its rate a connection may get once its client has connected again (ns).
+const OVERDRAFT_NS: u64 = 60_000_000_000;
 
 /// What clients may publish per second, and who waits for the next token.
 #[derive(Debug, Default)]
@@ -29,6 +31,8 @@ pub(crate) struct PublishRates {
     due: VecDeque<ConnectionKey>,
     /// A turn has had no room for `due`.
     is_overdue: bool,
+    /// The session slots whose present connection has an overdraft.
+    overdrawing: BTreeSet<usize>,
 }
 
 impl PublishRates {
@@ -114,9 +118,25 @@ impl PublishRates {
         let Some(rate) = self.of(session) else {
             return Ok(());
         };
+        let overdraft_ns = u64::from(self.may_overdraw(session)) * OVERDRAFT_NS;
         let due_ns = self.due_ns_of(session);
-        *due_ns = rate.take(*due_ns, now_ms * 1_000_000)?;
+        *due_ns = rate.overdraw(*due_ns, now_ms * 1_000_000, overdraft_ns)?;
         Ok(())
+    }
+
+    /// Lets the session's present connection get ahead of its rate. Returns false if it may already.
+    pub(crate) fn begin_overdraft(&mut self, session: SessionSlot) -> bool {
+        self.overdrawing.insert(session.index())
+    }
+
+    #[inline]
+    pub(crate) fn may_overdraw(&self, session: SessionSlot) -> bool {
+        self.overdrawing.contains(&session.index())
+    }
+
+    /// The session's connection has ended. Its next one waits until the overdraft is paid off.
+    pub(crate) fn end_overdraft(&mut self, session: SessionSlot) {
+        self.overdrawing.remove(&session.index());
     }
 
     /// Undoes the last [`Self::take`] of a session.

@@ -171,6 +171,10 @@ impl Shard {
     /// Closes the session's connection as taken over, usually because its client id has connected to another node
     /// `[MQTT-3.1.4-2] [MQTT5-3.1.4-3]`.
     pub(crate) fn close_taken(&mut self, session: SessionSlot) {
+        let connection = self.sessions[session].connection;
+        if connection != ConnectionSlot::NONE {
+            self.handle_throttled_input(connection);
+        }
         let why = "its client id is connected to another node";
         self.close_lost(session, ReasonCode::SESSION_TAKEN_OVER, why);
     }

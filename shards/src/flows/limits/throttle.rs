@@ -63,6 +63,8 @@ impl Shard {
             return true;
         }
         let session = connection.session;
+        let may_overdraw = self.limits.rates().may_overdraw(session);
+        let is_leaving = || may_overdraw || ends_soon(input);
         let wait_ns = if let Err(wait_ns) = self.limits.rates_mut().take(session, self.now.mono_ms)
         {
             self.limited_client(Limited::PublishRate, slot);
@@ -72,7 +74,7 @@ impl Shard {
             });
             self.record_session_cause(Cause::PublishRate, 1, session, &detail);
             wait_ns
-        } else if let Err(wait_ns) = self.pace_tenant(session, bytes, || ends_soon(input)) {
+        } else if let Err(wait_ns) = self.pace_tenant(session, bytes, is_leaving) {
             self.limits.rates_mut().give_back(session);
             wait_ns.min(TENANT_WAIT_NS_MAX)
         } else {

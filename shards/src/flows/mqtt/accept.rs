@@ -126,7 +126,12 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
-        if self.is_leaving_slowly(self.connection_of(admitted.client_id(connect))) {
+        let old = self.connection_of(admitted.client_id(connect));
+        if self.reads_on_overdraft(old) {
+            let key = self.hold_connect(slot, packet, admitted);
+            return self.jobs.push(Job::Packet(key));
+        }
+        if self.is_leaving_slowly(old) {
             // a takeover would lose its messages, and publish its will
             let key = self.hold_connect(slot, packet, admitted);
             return self.access.tenancy().wait(key);
@@ -141,7 +146,7 @@ impl Shard {
         // a session that is resumed can get the reply to a held request, so that request keeps waiting for half of the time
         let awaits_routes = !connect.clean_start
             && self.now.mono_ms < begun_ms + wait_ms / 2
-            && self.is_held_for_routes(self.connection_of(client_id));
+            && self.is_held_for_routes(old);
         let unread = match (may_wait, awaits_routes) {
             (true, true) => Some(UnreadInput::Soon),
             (true, false) => self.unread_input(client_id, true),
@@ -417,6 +422,7 @@ impl Shard {
             return self.catch_up(session);
         }
         self.follow_fan_out(old, new);
+        self.skip_throttled_input(old);
         // [MQTT-3.1.4-2] [MQTT5-3.1.4-3]
         let why = "another connection took its client id over";
         self.close_now(old, Close::by_broker(ReasonCode::SESSION_TAKEN_OVER, why));

@@ -29,6 +29,7 @@ impl Shard {
         keep_will: bool,
     ) {
         let unlooked = self.leave_pages(connection, session);
+        self.limits.rates_mut().end_overdraft(session);
         let slot = &mut self.sessions[session];
         debug_assert_eq!(slot.connection, connection);
         slot.connection = ConnectionSlot::NONE;

@@ -14,12 +14,13 @@ use crate::http::outputs::shown_name;
 use crate::http::sources::{Sources, own_name};
 
 /// The causes that neither a client's problems nor its disconnects show.
-const NOTED: [Cause; 7] = [
+const NOTED: [Cause; 8] = [
     Cause::JobFails,
     Cause::JobHeld,
     Cause::MemberAtQos0,
     Cause::WillDenied,
     Cause::PublishRate,
+    Cause::Unread,
     Cause::ReconnectLoop,
     Cause::SessionEnded,
 ];
