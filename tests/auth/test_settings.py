@@ -104,6 +104,12 @@ def test_a_role_must_not_trust_a_name_that_the_token_does_not_prove(check, of_fi
     assert (f"the role sensor has the rule {rule}, but a client chooses {chosen} freely" in report) == bool(chosen)
 
 
+def test_the_check_names_a_rule_for_delayed_topics(check):
+    status, report = check("file", "acl: {'$delayed/#': deny, 'delayed/#': write}")
+    assert status == 0 and report.count("has no effect") == 1, report
+    assert 'for all users, the rule "$delayed/#" has no effect' in report
+
+
 def test_the_check_names_the_rules_that_length_does_not_decide(check):
     text = "acl: {'office/#': read, +/+/key: deny, fleet/cmd: read}\nusers: {app: {password: x, acl: {fleet/cmd: readwrite}}}"
     status, report = check("file", text)

@@ -25,6 +25,7 @@ impl Config {
                 continue;
             };
             let mut notes = overruled_grants(&file.rule_sets());
+            notes.extend(delayed_rules(&file.rule_sets()));
             notes.extend(file.source.files().into_iter().flat_map(replaced_grants));
             notes.truncate(WARNINGS_MAX);
             let usage = SourceUsage::new(settings, index);
@@ -45,6 +46,7 @@ impl Config {
         let of_list = |rules| ("an entry of the black and white list".to_owned(), rules);
         let of_list = Vec::from_iter(self.list.rule_sets().map(of_list));
         all.extend(overruled_grants(&of_list));
+        all.extend(delayed_rules(&of_list));
         if has_unchecked_ids {
             all.extend(trusted_ids(&of_list));
         }
@@ -102,25 +104,37 @@ impl SourceFile {
     }
 }
 
-/// Names each grant that depends on `%c` alone, for the first set that has it.
+/// Names each grant that depends on `%c` alone.
 fn trusted_ids(sets: &[(String, &Rules)]) -> Vec<String> {
+    let is_trusting = |rule: &Rule| {
+        rule.has_client_id() && !rule.has_username() && rule.permission() != Permission::Deny
+    };
+    let problem = "trusts a client id that nothing checks, so a client can take an absent one's id and topics; write %u, or set username-as-client-id for the listener or a role";
+    name_rules(sets, is_trusting, problem)
+}
+
+fn delayed_rules(sets: &[(String, &Rules)]) -> Vec<String> {
+    let is_delayed = |rule: &Rule| rule.filter().starts_with("$delayed/");
+    let problem =
+        "has no effect, because rules judge $delayed/SECONDS/TOPIC as TOPIC; write it for TOPIC";
+    name_rules(sets, is_delayed, problem)
+}
+
+/// Names each rule that has the problem, for the first set that has it.
+fn name_rules(
+    sets: &[(String, &Rules)],
+    has_problem: impl Fn(&Rule) -> bool,
+    problem: &str,
+) -> Vec<String> {
     let mut named = HashSet::new();
     let rules = sets
         .iter()
         .flat_map(|(owner, rules)| rules.rules().iter().map(move |rule| (owner, rule)));
-    let trusting = rules.filter(|(_, rule)| {
-        rule.has_client_id()
-            && !rule.has_username()
-            && rule.permission() != Permission::Deny
-            && named.insert(rule.filter())
-    });
+    let found = rules.filter(|(_, rule)| has_problem(rule) && named.insert(rule.filter()));
     let note = |(owner, rule): (&String, &Rule)| {
-        format!(
-            "for {owner}, the rule {:?} trusts a client id that nothing checks, so a client can take an absent one's id and topics; write %u, or set username-as-client-id for the listener or a role",
-            rule.filter()
-        )
+        format!("for {owner}, the rule {:?} {problem}", rule.filter())
     };
-    trusting.take(WARNINGS_MAX).map(note).collect()
+    found.take(WARNINGS_MAX).map(note).collect()
 }
 
 /// Names each `deny` that wins over a longer rule, for the first set that has both.
