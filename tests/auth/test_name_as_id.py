@@ -12,8 +12,11 @@ from auth.migration import corqtt
 from auth.test_jwt import jwt_site, token  # noqa: F401
 from auth.test_scram import exchange
 from auth.test_tenants import operator, tenant_site  # noqa: F401
+from cluster.sessions import admitted, leave
+from cluster.testbed import running
 from harness import V5, V31, V311
 from harness.client import Will
+from harness.http import Api
 from harness.transport import listener
 from harness.wire import CONNACK, PUBACK, Wire, connect, persistent, publish, will_of
 
@@ -115,6 +118,51 @@ def test_a_client_with_another_id_leaves_when_its_role_gets_the_switch(open_site
     site.reload()
     assert ann.await_closed() == NOT_AUTHORIZED
     assert may_publish(bob, "own/bob")
+
+
+def left_behind(api, *names):
+    """The ids in the note of `status`, and the names for which `why` has the finding."""
+    notes = [note for note in api.get("/api/v1/causes")["items"] if note["cause"] == "session-left-behind"]
+    causes = {name: [each["cause"] for each in api.get("/api/v1/client", id=name)["findings"]] for name in names}
+    noted = [example["id"] for note in notes for example in note["examples"]]
+    return noted, [name for name in names if "session-left-behind" in causes[name]]
+
+
+def test_a_session_under_the_replaced_id_is_named_and_keeps_its_messages(tenant_site):
+    rules = {"#": "readwrite"}
+    site = tenant_site(users_file({"ann": {"roles": "pump"}, "bob": {"roles": "pump"}}, roles={"pump": rules}), shards=3)
+
+    def switch(is_on):
+        roles = {"pump": {"acl": rules, "username-as-client-id": is_on}}
+        site.file.write_text(yaml.safe_dump(site.source.settings | {"roles": roles}))
+        site.reload()
+
+    device = site.connect(login("ann"), "firmware", clean=False)
+    device.subscribe("cmd", 1)
+    switch(True)
+    device.await_closed()
+    other = site.connect(login("bob"), "firmware", clean=False)
+    other.publish("cmd", b"queued", qos=1)
+    assert left_behind(site.api, "bob", "firmware") == ([], [])
+    assert "id-replaced" in [each["cause"] for each in site.api.get("/api/v1/client", id="bob")["findings"]]
+    assert site.connect(login("ann"), "firmware", clean=False).fresh
+    assert left_behind(site.api, "ann", "bob", "firmware") == (["firmware"], ["ann", "firmware"])
+    switch(False)
+    assert site.connect(login("ann"), "firmware", clean=False).receive().payload == b"queued"
+    assert left_behind(site.api, "ann", "firmware") == ([], [])
+
+
+@pytest.mark.full
+def test_a_session_that_is_left_behind_on_another_node_is_named_until_it_ends(tmp_path):
+    with running(tmp_path, listeners=[("tcp", listener("tcp")), *imposing()]) as cluster:
+        first, second, third = cluster.nodes
+        leave(admitted(first, V5, "firmware", username="ann")[0])
+        _device, connack = admitted(second.endpoints[1], V5, "firmware", username="ann")
+        assert not connack.resumed
+        api = Api(third)
+        assert left_behind(api, "ann", "firmware") == (["firmware"], ["ann", "firmware"])
+        api.delete("/api/v1/client/session", id="firmware")
+        eventually(lambda: left_behind(api, "ann") == ([], []), "the note has gone")
 
 
 def test_no_will_reports_the_state_of_the_id_that_was_sent(open_site):

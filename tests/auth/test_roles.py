@@ -13,9 +13,11 @@ from auth.nodes import USERS
 from auth.test_files import passwd
 from auth.test_jwt import jwt_site, token  # noqa: F401
 from auth.test_tenants import operator, tenant_site  # noqa: F401
+from cluster.sessions import leave
+from harness import V5
 from harness.broker import ExitedAtStart
 from harness.transport import listener
-from harness.wire import opened
+from harness.wire import Wire, opened
 
 # ruff: noqa: F811
 
@@ -54,6 +56,28 @@ def test_roles_add_rights_and_no_role_lifts_a_deny(open_site):
     clients["reads"].subscribe("plant/#")
     clients["both"].publish("plant/a", qos=1)
     assert clients["reads"].receive().topic == "plant/a"
+
+
+def test_why_names_a_role_that_the_file_lacks(tenant_site):
+    site = tenant_site(users_file({"ann": {"roles": "writer"}}, roles=ROLES))
+    ann = site.connect(login("ann"), "device")
+    site.file.write_text(yaml.safe_dump(site.source.settings | {"roles": {"writers": ROLES["writer"]}}))
+    site.reload()
+    assert ann.await_closed() == NOT_AUTHORIZED
+    assert site.login(login("ann"), "device") == NOT_AUTHORIZED
+    assert [(note["cause"], note["count"]) for note in site.api.get("/api/v1/causes")["items"]] == [("role-unknown", 2)]
+    assert "Next step: define the role" in site.api.get("/api/v1/client", id="device")["findings"][0]["text"]
+
+
+def test_why_finds_the_refused_messages_of_a_user_whose_client_has_left(tenant_site):
+    site = tenant_site(users_file({"ann": {"roles": "reader"}}, roles=ROLES))
+    with contextlib.closing(Wire(site.broker, V5)) as wire:
+        wire.connect("", username="ann", password=b"ann")
+        for topic in ("plant/a", "$delayed/5/plant/b"):
+            assert wire.publish(topic, qos=1).reason == NOT_AUTHORIZED
+        leave(wire)
+    finding = site.api.get("/api/v1/client", id="ann")["findings"][0]
+    assert finding["cause"] == "publish-refused" and '"plant/b"' in finding["text"]
 
 
 def test_a_changed_role_applies_at_once_and_a_missing_one_refuses_its_users(open_site):

@@ -56,6 +56,8 @@ def test_operators_see_and_ban_the_claim_and_never_the_token(jwt_site, operator,
     assert api.get("/api/v1/client", id="device", tenant="acme")["client"]["username"] == "ann"
     api.post("/api/v1/bans", {"kind": "username", "value": "bob"})
     assert site.login((token(sub="bob"), None), "banned") == BANNED
+    eventually(lambda: api.get("/api/v1/client", id="banned")["disconnects"], "the refusal is recorded")
+    assert api.get("/api/v1/client", id="banned")["disconnects"][0]["username"] == "bob"
     assert site.login((token(exp=1), None), "late") == BAD_LOGIN
     eventually(lambda: "has expired" in ctl.run("why", "late", status=None).stdout, "why names the cause")
     shown = [
@@ -65,6 +67,17 @@ def test_operators_see_and_ban_the_claim_and_never_the_token(jwt_site, operator,
     ]
     assert b"CONNECT" in shown[0]
     assert "eyJ" not in repr(shown) + "".join(site.broker.lines)
+
+
+@pytest.mark.parametrize("source", ["jwt", "file"])
+def test_a_broken_token_as_the_user_name_is_no_wrong_password(jwt_site, open_site, operator, source):
+    dashboard = operator.settings["dashboard"]
+    site = jwt_site(dashboard=dashboard) if source == "jwt" else open_site(users_file({"bob": {}}), dashboard=dashboard)
+    api = bearer(site.broker, operator.token)
+    for name in (f"Bearer {token()}", token()[:60]):
+        assert site.login((name, None), "device") == BAD_LOGIN
+    eventually(lambda: len(api.get("/api/v1/client", id="device")["disconnects"]) == 2, "both refusals are recorded")
+    assert [end["cause"] for end in api.get("/api/v1/client", id="device")["disconnects"]] == ["token-refused"] * 2
 
 
 @pytest.mark.parametrize("order", [1, -1])

@@ -103,6 +103,8 @@ def test_a_bad_delay_is_refused_and_why_names_it(spawn):
     mortal = Wire(broker, V5)
     mortal.send(connect(V5, "mortal", will=will_of(V5, "$delayed/5/a")))
     assert mortal.expect(CONNACK).reason == TOPIC_NAME_INVALID
+    findings = Api(broker).get("/api/v1/client", id="mortal")["findings"]
+    assert any("Next step: give the will its real topic" in finding["text"] for finding in findings)
     assert broker.metric(WAITING) == 0
 
 

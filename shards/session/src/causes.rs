@@ -251,7 +251,10 @@ causes! {
         "correct the client's user name and password, or check the user with corqtt ctl users";
     TokenRefused "token-refused", Refusals, Repeated,
         "the token is not accepted",
-        "have the client fetch a new token before it connects, and compare its claims with the auth source's settings";
+        "have the client fetch a new token and send it whole, without Bearer, and compare its claims with the auth source's settings";
+    RoleUnknown "role-unknown", Refusals, Once,
+        "the user has a role that the node's users file does not define",
+        "define the role under roles on every node, or change the user's roles with corqtt ctl users roles";
     LoginUnchecked "login-unchecked", Refusals, Repeated,
         "the auth source fails or is overloaded",
         "check the database or service that holds the logins; the log names it";
@@ -264,6 +267,9 @@ causes! {
     WillForbidden "will-forbidden", Refusals, Once,
         "the client may not publish to the topic of its will",
         "correct the will's topic, or allow it with corqtt ctl users acl";
+    WillDelayed "will-delayed", Refusals, Once,
+        "the topic of the client's will is below $delayed/",
+        "give the will its real topic, and in MQTT 5 a Will Delay Interval";
     Banned "banned", Refusals, Once,
         "the client's id, user or address is banned",
         "corqtt ctl ban lists the bans, and --lift ends one";
@@ -341,7 +347,7 @@ causes! {
         "have the client publish to $delayed/SECONDS/TOPIC, with fewer than 42949670 whole seconds, or a Unix time in seconds";
     DelayedFull "delayed-full", Publishes, Once,
         "there is no room for another delayed message in a quarter of queued-bytes, a tenant's share of that, the store or the tenant's queued_bytes",
-        "raise that limit, or cancel messages with DELETE /api/v1/delayed";
+        "raise that limit, or cancel messages with corqtt ctl delayed --cancel";
     DelayedNeedsUpgrade "delayed-needs-upgrade", Publishes, Once,
         "the cluster takes delayed messages only once no member runs release 0.6.0",
         "finish the upgrade; corqtt ctl nodes shows each node's release";
@@ -448,6 +454,10 @@ causes! {
     SocketFull "socket-full", Clients, Once,
         "the subscriber reads slowly or not at all, and its socket is full",
         "check whether its message handler hangs, and its network";
+    /// The check looks at a few of the clients that connected last.
+    SessionLeftBehind "session-left-behind", Clients, Once,
+        "username-as-client-id has given the client a new session, and its messages still wait in the session of the id that it sends",
+        "to deliver them, turn that setting off until the queue is empty; then end the old session with corqtt ctl kick CLIENT --end-session";
     /// The check looks at 32 filters of the clients that connected last.
     MistypedFilter "mistyped-filter", Clients, Once,
         "the subscriber has got nothing, and its filter nearly matches a topic that is published",

@@ -90,6 +90,7 @@ pub(crate) struct Past {
     pub(crate) traffic: Traffic,
     pub(crate) problems: Problems,
     pub(crate) delayed: DelayedMessages,
+    sent_id: Option<Box<str>>,
 }
 
 /// The delayed messages that a client has published.
@@ -123,6 +124,17 @@ impl Activity {
             self.reconnects = self.reconnects.saturating_add(1);
         }
         self.unacknowledged = 0;
+    }
+
+    /// The client id of the last CONNECT, if the user name has replaced it.
+    pub(crate) fn sent_id(&self) -> Option<&str> {
+        self.past.as_ref()?.sent_id.as_deref()
+    }
+
+    pub(crate) fn set_sent_id(&mut self, sent_id: Option<Box<str>>) {
+        if sent_id.is_some() || self.past.is_some() {
+            self.past.get_or_insert_default().sent_id = sent_id;
+        }
     }
 
     /// Updates the rates, unless the last sample is too recent. `awaits_acks`: the client is connected, with messages in flight.

@@ -84,6 +84,8 @@ pub(crate) struct Terms {
     pub(crate) session_present: bool,
     pub(crate) clean_start: bool,
     pub(crate) assigned: Option<Box<str>>,
+    /// The client id of CONNECT, if the user name has replaced it.
+    pub(crate) sent_id: Option<Box<str>>,
     pub(crate) keep_alive_secs: u16,
     /// CONNACK names the keep-alive or the session expiry, because it differs from what the client asked for.
     pub(crate) sends_keep_alive: bool,
@@ -131,6 +133,12 @@ impl Admitted {
             self.assigned = id.clone().filter(|_| connect.client_id.is_empty());
             self.imposed = id;
         }
+    }
+
+    /// The client id of CONNECT, if it has one that the user name has replaced.
+    pub(crate) fn replaced_id<'a>(&self, connect: &Connect<'a>) -> Option<&'a str> {
+        let (sent, imposed) = (connect.client_id, self.imposed.as_deref()?);
+        (!sent.is_empty() && sent != imposed).then_some(sent)
     }
 
     /// Qualified, once the client has entered a tenant.

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use corqtt_codec::ReasonCode;
+use corqtt_port::auth::UNKNOWN_USER;
 use corqtt_transport::TransportError;
 use rustix::io::Errno;
 
@@ -144,9 +145,12 @@ impl std::fmt::Display for Why {
     }
 }
 
+/// How a JSON object begins in Base64.
+const TOKEN_START: &str = "eyJ";
+
 /// A user name for operators. A client may send its token as the user name, and that must not be shown.
 pub(crate) fn without_token(name: &str) -> &str {
-    match name.contains("eyJ") && name.matches('.').count() >= 2 {
+    match name.contains(TOKEN_START) && name.matches('.').count() >= 2 {
         true => "(a token)",
         false => name,
     }
@@ -157,4 +161,15 @@ pub(crate) fn without_token(name: &str) -> &str {
 pub(crate) struct Denial {
     pub(crate) username: Option<Box<str>>,
     pub(crate) cause: Box<str>,
+}
+
+impl Denial {
+    /// Whether a token in place of the user name was taken for a name, as when it is cut off or has a prefix.
+    pub(crate) fn is_of_broken_token(&self) -> bool {
+        self.cause.ends_with(UNKNOWN_USER)
+            && self
+                .username
+                .as_ref()
+                .is_some_and(|name| name.contains(TOKEN_START))
+    }
 }

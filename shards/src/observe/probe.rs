@@ -78,6 +78,8 @@ pub struct ClientReport {
     pub naming: Option<Naming>,
     /// The same.
     pub rewriting: Option<Rewriting>,
+    /// The client id of the last CONNECT, if the user name has replaced it.
+    pub sent_id: Option<String>,
 }
 
 /// How a client's messages name it.

@@ -21,6 +21,7 @@ use crate::flows::net::deadline::keep_alive_ms;
 use crate::flows::tenants::quotas::Room;
 use crate::limits::announced::aliases_max;
 use crate::mqtt::pending::{Admitted, Pending, Terms};
+use crate::mqtt::problems::shortened;
 use crate::net::connection::{Connection, Stage};
 use crate::net::connections::CARRY_BYTES;
 use crate::net::reason::{Close, Refused, TENANT_AT_QUOTA, TENANT_SUSPENDED};
@@ -235,7 +236,7 @@ impl Shard {
             return self.close_admitted(slot, connect, admitted, refused.why);
         }
         self.refuse(slot, connect, refused.reason, refused.why);
-        self.keep_refused_names(slot, operators_id(connect, admitted), connect);
+        self.keep_admitted_names(slot, connect, admitted);
     }
 
     /// As [`Shard::refuse_admitted`], for a cause that will pass; see [`Shard::close_unanswered`].
@@ -246,8 +247,20 @@ impl Shard {
         admitted: &Admitted,
         why: &'static str,
     ) {
-        self.keep_refused_names(slot, operators_id(connect, admitted), connect);
+        self.keep_admitted_names(slot, connect, admitted);
         self.close_unanswered(slot, ReasonCode::SERVER_UNAVAILABLE, why);
+    }
+
+    /// As [`Shard::keep_refused_names`], with the user that a token or a certificate has named.
+    fn keep_admitted_names(
+        &mut self,
+        slot: ConnectionSlot,
+        connect: &Connect<'_>,
+        admitted: &Admitted,
+    ) {
+        let username = admitted.owner(connect).name().map(Into::into);
+        let refused = Pending::Refused(operators_id(connect, admitted).into(), username);
+        self.connections[slot].pending = Some(Box::new(refused));
     }
 
     /// Why the client may not connect now, if there is a reason.
@@ -363,6 +376,7 @@ impl Shard {
         };
         let claimed = number > 0;
         let lasting_terms = existing.and_then(|session| self.lasting_terms(session));
+        let sent_id = admitted.replaced_id(connect).map(|id| shortened(id).into());
         self.attach(session, slot, connect, &admitted);
         self.join_tenant(session, admitted.tenant);
         let connection = &mut self.connections[slot];
@@ -377,7 +391,7 @@ impl Shard {
             admitted.assigned,
             admitted.authentication,
         );
-        terms.earlier_wills = admitted.earlier_wills;
+        (terms.earlier_wills, terms.sent_id) = (admitted.earlier_wills, sent_id);
         if self.sessions[session].session.view() != View::Plain {
             let will = terms.opening.will.take();
             terms.opening.will = will.and_then(|will| self.qualify_will(session, will));
@@ -606,6 +620,7 @@ impl Shard {
             session_present,
             clean_start: connect.clean_start,
             assigned,
+            sent_id: None,
             keep_alive_secs,
             sends_keep_alive,
             sends_expiry: session_expiry_secs != wanted_expiry,
@@ -705,6 +720,7 @@ impl Shard {
         let peer = self.connections[slot].peer;
         log::debug!(client = state.client_id(), remote:% = peer, protocol = version as u8, clean = terms.clean_start; "client connected");
         self.record_connect(slot, terms.clean_start, terms.session_present);
+        self.sessions[session].activity.set_sent_id(terms.sent_id);
         self.report_connected(slot, terms.clean_start);
         self.inherit_queue(session);
         self.withhold_stuck_jobs(session);

@@ -27,6 +27,7 @@ use crate::slot::ConnectionSlot;
 const CONNECT_WORK: i64 = 32;
 /// Bytes of a CONNECT per further unit of work, because each property is parsed.
 const CONNECT_BYTES_PER_WORK: usize = 64;
+pub(crate) const DELAYED_WILL: &str = "its will is for $delayed";
 
 /// Units of work for a CONNECT of this size.
 pub(crate) const fn connect_work(bytes: usize) -> i64 {
@@ -266,9 +267,7 @@ impl Shard {
                 return refused(ReasonCode::NOT_AUTHORIZED, "its will is for $SYS");
             }
             if Delay::is_in(will.topic.as_str()) {
-                let why =
-                    "its will is for $delayed; give it the real topic and a Will Delay Interval";
-                return refused(ReasonCode::TOPIC_NAME_INVALID, why);
+                return refused(ReasonCode::TOPIC_NAME_INVALID, DELAYED_WILL);
             }
             let below_tenant = will.topic.as_str().strip_prefix(namespace::ALL_TENANTS);
             let below_tenant = below_tenant.and_then(|rest| Some(rest.split_once('/')?.1));

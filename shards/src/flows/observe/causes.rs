@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Records the causes for refused, dropped and unstable clients, and reports them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 
 use corqtt_codec::{QoS, namespace};
@@ -35,6 +35,8 @@ const SHORT_CONNECTION_MS: u64 = 10_000;
 /// The filters of one client that are looked at, and those of a shard that are checked for typing errors.
 const CLIENT_FILTERS_MAX: usize = 4;
 const UNMATCHED_FILTERS_MAX: usize = 32;
+/// The clients of a shard that are checked for a session under the id that they send.
+const RENAMED_MAX: usize = 8;
 
 /// What a shard knows of the clients of one tenant, or of all clients.
 #[derive(Debug)]
@@ -42,6 +44,9 @@ pub struct ShardCauses {
     pub causes: Vec<CauseReport>,
     /// Some clients that have connected lately and were sent nothing. The detail is one of their filters.
     pub unmatched: Vec<AffectedClient>,
+    /// Some clients that have connected lately, and whose user name has replaced their id: the qualified id of each one's
+    /// session, and the client under the id that it has sent.
+    pub renamed: Vec<(String, AffectedClient)>,
 }
 
 /// `id` is qualified.
@@ -291,6 +296,33 @@ impl Shard {
             log.newcomers().count() + (named + unmatched.len()) * COPY_COST,
             0,
         );
-        ShardCauses { causes, unmatched }
+        let renamed = self.renamed_newcomers(of);
+        ShardCauses {
+            causes,
+            unmatched,
+            renamed,
+        }
+    }
+
+    fn renamed_newcomers(&self, of: Option<&str>) -> Vec<(String, AffectedClient)> {
+        let describe = |session| {
+            let entry = self.sessions.get(session).filter(|entry| entry.used)?;
+            let id = entry.activity.sent_id()?;
+            let victim = Victim {
+                id,
+                ..victim_of(entry, &self.connections)
+            };
+            let mut client = AffectedClient {
+                count: 1,
+                ..AffectedClient::default()
+            };
+            client.set_details(&victim, &"");
+            let is_asked_for = of.is_none() || victim.namespace == of;
+            is_asked_for.then(|| (entry.session.client_id().to_owned(), client))
+        };
+        let mut seen = BTreeSet::new();
+        let newcomers = self.operators.causes().newcomers();
+        let distinct = newcomers.filter(|session| seen.insert(session.index()));
+        distinct.filter_map(describe).take(RENAMED_MAX).collect()
     }
 }

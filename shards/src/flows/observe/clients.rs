@@ -313,6 +313,7 @@ impl Shard {
             overlap: None,
             naming: None,
             rewriting: None,
+            sent_id: activity.sent_id().map(Into::into),
             refused: activity.refused(),
             reconnects: activity.reconnects,
             is_new_session: activity.start != Start::Resumed,

@@ -9,11 +9,14 @@ use corqtt_transport::tls::HandshakeFailure;
 use crate::flows::cluster::redirect::SHUTTING_DOWN;
 use crate::flows::groups::holding::ACK_TIMEOUT;
 use crate::flows::mqtt::accept::OTHER_USER;
+use crate::flows::mqtt::connect::DELAYED_WILL;
 use crate::flows::net::decode::{NOT_CONNECT, SPEAKS_HTTP, SPEAKS_PROXY, SPEAKS_TLS};
 use crate::net::reason::{Close, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
 
 /// How the texts about a CONNECT's will begin.
 const ITS_WILL: &str = "its will";
+/// How the text about a role that the users file lacks begins.
+const ITS_ROLE: &str = "its role \"";
 
 /// `None` for a port check, a DISCONNECT, and what an operator has asked for.
 pub(crate) fn cause_of(close: &Close, was_live: bool) -> Option<Cause> {
@@ -35,7 +38,9 @@ pub(crate) fn cause_of(close: &Close, was_live: bool) -> Option<Cause> {
             _ if was_live => Cause::ProtocolError,
             _ => Cause::NotMqtt,
         },
+        Why::Denied(denial) if denial.cause.starts_with(ITS_ROLE) => Cause::RoleUnknown,
         Why::Denied(_) if was_live => Cause::AccessEnded,
+        Why::Denied(denial) if denial.is_of_broken_token() => Cause::TokenRefused,
         Why::Denied(denial) => of_login(close.reason, &denial.cause),
         Why::Broker(text) => return of_broker(close.reason, text, was_live),
     })
@@ -65,7 +70,7 @@ fn of_login(reason: Option<ReasonCode>, text: &str) -> Cause {
         Some(ReasonCode::SERVER_UNAVAILABLE | ReasonCode::SERVER_BUSY) => Cause::LoginUnchecked,
         _ if text.starts_with(ITS_WILL) => Cause::WillForbidden,
         _ if text.starts_with(OTHER_USER) => Cause::IdOfOtherUser,
-        _ if text.contains("the token") => Cause::TokenRefused,
+        _ if text.contains("the token") || text.contains("valid token") => Cause::TokenRefused,
         _ if text.starts_with("the certificate") => Cause::CertificateInvalid,
         _ if text.contains("tenant") => Cause::TenantUnknown,
         _ => Cause::LoginRefused,
@@ -78,6 +83,7 @@ fn of_broker(reason: Option<ReasonCode>, text: &str, was_live: bool) -> Option<C
         (_, ACK_TIMEOUT) => Cause::AckTimeout,
         (_, TENANT_AT_QUOTA) => Cause::TenantFull,
         (_, OTHER_USER) => Cause::IdOfOtherUser,
+        (_, DELAYED_WILL) => Cause::WillDelayed,
         (_, SHUTTING_DOWN)
         | (
             ReasonCode::ADMINISTRATIVE_ACTION

@@ -71,13 +71,7 @@ impl Sums {
     }
 
     fn add_client(&mut self, cause: Cause, node: &str, client: Affected) {
-        let tally = Tally {
-            count: client.count,
-            sessions: 1,
-            seconds_ago: client.seconds_ago,
-            clients: vec![client],
-        };
-        self.add(cause, node, tally);
+        self.add(cause, node, Tally::of_client(client));
     }
 }
 

@@ -83,6 +83,10 @@ pub(super) async fn diagnose(
         evidence.disconnects.extend(part.disconnects);
         evidence.broken_links.extend(part.broken_links);
         evidence.delayed.extend(part.delayed);
+        evidence.left_behind = evidence.left_behind.or(part.left_behind);
+    }
+    if is_left_behind(&sources, evidence.client.as_ref()).await {
+        evidence.left_behind = Some(id.clone());
     }
     let holder = holder(&sources, &id);
     evidence.broken_links.retain(|link| {
@@ -99,7 +103,10 @@ pub(super) async fn diagnose(
         clients_of_user.sort_by_key(|client| !client.online);
         clients_of_user.truncate(CLIENTS_OF_USER_MAX);
         if clients_of_user.is_empty() && disconnects.is_empty() {
-            *disconnects = disconnects_of_user(&sources, &id).await;
+            for part in last_client_of_user(&sources, &id).await {
+                evidence.problems.extend(part.problems);
+                disconnects.extend(part.disconnects);
+            }
         }
     }
     disconnects.sort_by(|one, other| other.at.cmp(&one.at));
@@ -117,8 +124,10 @@ pub(super) async fn diagnose(
         .unwrap_or_default();
     let address = ip.parse::<SocketAddr>().ok().map(|address| address.ip());
     let bans = bans::of_client(&sources, &id, username, address).await?;
+    // `id` may be a user name
+    let client_id = last.map_or(&id, |last| &last.id);
     for problem in &mut evidence.problems {
-        judge_again(&sources, (&id, username), problem).await;
+        judge_again(&sources, (client_id, username), problem).await;
     }
     let filters = client.iter().flat_map(|client| &client.topic_filters);
     let filters = filters.take(FILTERS_MAX).cloned().collect();
@@ -158,8 +167,18 @@ pub(super) async fn diagnose(
     }))
 }
 
-/// The disconnects of the client that a user has had last, or that was refused last under its name.
-async fn disconnects_of_user(sources: &Arc<Sources>, name: &str) -> Vec<Disconnect> {
+/// Whether the client of an offline session now connects under its user name.
+async fn is_left_behind(sources: &Arc<Sources>, client: Option<&Client>) -> bool {
+    let is_candidate = |of: &&Client| !of.online && !of.username.is_empty() && of.username != of.id;
+    let Some(client) = client.filter(is_candidate) else {
+        return false;
+    };
+    let mut of_user = EVIDENCE.gather(sources, &client.username).await;
+    (of_user.values()).any(|part| part.left_behind.as_ref() == Some(&client.id))
+}
+
+/// What each node knows of the client that a user has had last, or that was refused last under its name.
+async fn last_client_of_user(sources: &Arc<Sources>, name: &str) -> Vec<Evidence> {
     let is_own = |end: &Disconnect| end.username == name;
     let search = name.to_owned();
     let mut found = DISCONNECTS.gather(sources, &Searching { search }).await;
@@ -167,10 +186,15 @@ async fn disconnects_of_user(sources: &Arc<Sources>, name: &str) -> Vec<Disconne
     let Some(last) = own.max_by(|one, other| one.at.cmp(&other.at)) else {
         return Vec::new();
     };
-    // only the evidence has their causes
-    let mut evidence = EVIDENCE.gather(sources, &last.id).await;
-    let all = evidence.values().flat_map(|part| part.disconnects);
-    all.filter(is_own).collect()
+    let mut parts = Vec::from_iter(EVIDENCE.gather(sources, &last.id).await.values());
+    for part in &mut parts {
+        // a client id's problems do not say which user has had them
+        if part.client.is_some() || !part.disconnects.iter().all(is_own) {
+            part.problems.clear();
+        }
+        part.disconnects.retain(is_own);
+    }
+    parts
 }
 
 /// Has a denial name the rule that decides now, since an operator may have corrected the one that decided then.

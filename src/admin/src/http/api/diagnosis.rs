@@ -154,6 +154,7 @@ impl Case<'_> {
         let mut findings = Findings::default();
         self.check_connections(&mut findings);
         self.check_session(&mut findings);
+        self.check_replaced_id(&mut findings);
         self.check_links(&mut findings);
         for problem in &self.evidence.problems {
             self.check_problem(problem, &mut findings);
@@ -275,6 +276,7 @@ impl Case<'_> {
             let ip = &last.ip;
             let event = match cause_of(last) {
                 Some(Cause::AccessEnded) => format!("Its connection from {ip} was closed"),
+                Some(Cause::RoleUnknown) => format!("Its access from {ip} was refused"),
                 _ => format!("Its login from {ip} was refused"),
             };
             let user = match &*last.username {
@@ -337,7 +339,7 @@ impl Case<'_> {
                 (Warning, "offline")
             };
             let text = format!(
-                "This is a user name. The user's client {:?} is {state}.",
+                "This is a user name. The user's client {:?} is {state}. Next step: ask about that client id for its findings.",
                 client.id
             );
             findings.add(severity, "user-name", text);
@@ -397,6 +399,30 @@ impl Case<'_> {
         for node in self.missing_nodes {
             findings.add(Warning, "node-down", format!("{node} is down or does not answer, so what happened to this client there is not known."));
             findings.last().about = Some(About::Node { name: node.clone() });
+        }
+    }
+
+    fn check_replaced_id(&self, findings: &mut Findings) {
+        let Some(client) = &self.evidence.client else {
+            return;
+        };
+        if let Some(former) = &self.evidence.left_behind {
+            let text = format!(
+                "The client sends the id {former:?}, which username-as-client-id replaces with {:?}, so it cannot resume the session {former:?}. That session keeps its messages.",
+                client.username
+            );
+            findings.explain(
+                Warning,
+                "session-left-behind",
+                Cause::SessionLeftBehind,
+                text,
+            );
+            findings.last().about = Some(About::Client { id: former.clone() });
+        } else if let Some(sent) = &client.sent_id {
+            let text = format!(
+                "It sends the client id {sent:?}, which username-as-client-id replaces with its user name, also for %c in rules."
+            );
+            findings.add(Info, "id-replaced", text);
         }
     }
 
@@ -523,7 +549,7 @@ impl Case<'_> {
                 findings.add(
                     Info,
                     "nothing-matched",
-                    format!("No message has matched its {which} yet."),
+                    format!("No message has matched its {which} yet. If one should have, corqtt ctl trace --topic FILTER shows what is published there, and what is refused."),
                 );
             }
             _ => {}
@@ -642,7 +668,7 @@ fn check_rewrite(client: &Client, findings: &mut Findings) {
     findings.add(Info, "rewritten", text);
     for filter in &rewrite.unrewritten_filters {
         let text = format!(
-            "The filter {filter:?} was not rewritten, so it misses the messages in the broker's layout. Next step: have the client subscribe again, with a filter that lies wholly inside a pattern: with its levels, and without #."
+            "The filter {filter:?} was not rewritten, so it misses the messages in the broker's layout. Next step: have the client subscribe with a filter that lies wholly inside a pattern: with its levels, and without #."
         );
         findings.add(Warning, "filter-not-rewritten", text);
     }

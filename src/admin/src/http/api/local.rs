@@ -13,6 +13,7 @@ pub(super) mod evidence;
 pub(super) mod filters;
 pub(super) mod group_backlog;
 pub(super) mod groups;
+pub(super) mod left_behind;
 pub(crate) mod membership;
 pub(super) mod offline_sessions;
 pub(super) mod publish;

@@ -98,7 +98,7 @@ fn decode<T: DeserializeOwned>(part: &str) -> Result<T, Flaw> {
 impl fmt::Display for Flaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Malformed => "the password is not a valid token; send a whole signed token, without Bearer, quotes or a newline",
+            Self::Malformed => "it sends no valid token as its password or user name; send a whole signed token, without Bearer, quotes or a newline",
             Self::UnsupportedAlgorithm(name) => {
                 let name = format!("{name:.200}");
                 return write!(f, "the token's algorithm {name:?} is not supported; have the issuer sign with another, such as ES256 or RS256");

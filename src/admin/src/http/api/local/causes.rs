@@ -4,10 +4,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use corqtt_shards::{AffectedClient, Probe};
+use corqtt_shards::{AffectedClient, Cause, Probe};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::left_behind;
 use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
@@ -78,6 +79,15 @@ impl Affected {
 }
 
 impl Tally {
+    pub(crate) fn of_client(client: Affected) -> Self {
+        Self {
+            count: client.count,
+            sessions: 1,
+            seconds_ago: client.seconds_ago,
+            clients: vec![client],
+        }
+    }
+
     /// Adds the tally of another shard or node.
     pub(crate) fn merge(&mut self, other: Self) {
         if self.count == 0 || other.seconds_ago < self.seconds_ago {
@@ -119,6 +129,13 @@ pub(super) async fn collect(sources: &Sources) -> Result<NodeCauses, Failure> {
                 seconds_ago: report.ms_ago / 1000,
                 clients: report.clients.into_iter().map(Affected::new).collect(),
             });
+        }
+        for (id, client) in shard.renamed {
+            if left_behind::has_session(sources, &id, &client.id).await? {
+                let name = Cause::SessionLeftBehind.explanation().name.to_owned();
+                let tally = Tally::of_client(Affected::new(client));
+                all.tallies.entry(name).or_default().merge(tally);
+            }
         }
         (all.unmatched).extend(shard.unmatched.into_iter().map(Affected::new));
     }

@@ -102,6 +102,9 @@ pub(crate) struct Client {
     /// Not in listings, and only while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rewrite: Option<Rewrite>,
+    /// The client id of its last CONNECT, if `username-as-client-id` has replaced it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sent_id: Option<String>,
     last_disconnect: Option<LastDisconnect>,
     #[serde(flatten)]
     pub(crate) counters: ClientCounters,
@@ -282,6 +285,7 @@ impl Client {
                 filters: Layouts::of(rewriting.filters),
                 unrewritten_filters: rewriting.unrewritten,
             }),
+            sent_id: report.sent_id,
             last_disconnect: details.last_disconnect.map(|last| LastDisconnect {
                 reason: last.reason.clone(),
                 at: rfc3339(last.at_ms),

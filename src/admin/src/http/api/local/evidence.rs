@@ -6,8 +6,8 @@ use corqtt_shards::{Cause, DelayRequest, Probe, ProblemKind};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::causes;
 use super::clients::{self, Client, Disconnect, rfc3339};
+use super::{causes, left_behind};
 use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
 use crate::http::outputs::shown_name;
@@ -45,6 +45,9 @@ pub(crate) struct Evidence {
     /// For each node that has taken delayed messages of the client, and whose last one is yet to be due.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) delayed: Vec<DelayedByClient>,
+    /// The id of a session that the client cannot resume, because its user name replaces that id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) left_behind: Option<String>,
 }
 
 impl Evidence {
@@ -113,6 +116,11 @@ async fn collect(sources: &Sources, id: &str) -> Result<Evidence, Failure> {
         client: clients::one(sources, id).await?,
         ..Evidence::default()
     };
+    if let Some(sent_id) = evidence.client.as_ref().and_then(|of| of.sent_id.clone())
+        && left_behind::has_session(sources, &sources.scope.id(id), &sent_id).await?
+    {
+        evidence.left_behind = Some(sent_id);
+    }
     for report in sources.bridge_reports().await {
         let is_meant = report.session == id || report.name == id && evidence.client.is_none();
         if is_meant && sources.has_receiver(&report.source()) {
