@@ -410,9 +410,7 @@ impl Shard {
             }
             self.store_session(session, &terms.opening, !session_present);
         }
-        if session_present {
-            self.rewrite_subscriptions(session);
-        }
+        let is_stored = session_present && self.rewrite_subscriptions(session) || is_stored;
         self.secure_will(session, slot, &mut terms.opening);
         let waiter = Waiter::Connect(self.connections.key(slot));
         if is_stored || will_waits {

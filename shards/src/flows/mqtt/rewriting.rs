@@ -95,10 +95,11 @@ impl Shard {
 
     /// Gives a resumed session the subscriptions that its client would get by subscribing again through its present listener.
     /// The former ones stay, so the session also works if the pair is removed again, or on its former listener.
-    pub(crate) fn rewrite_subscriptions(&mut self, session: SessionSlot) {
+    /// Returns whether the store has a new one to commit.
+    pub(crate) fn rewrite_subscriptions(&mut self, session: SessionSlot) -> bool {
         let state = &self.sessions[session].session;
         if state.rewrites().is_none() {
-            return;
+            return false;
         }
         let (topics, mut missing, mut work) = (self.router.topics(), Vec::new(), 0);
         for (filter, sub) in topics.subscriptions(session.key()) {
@@ -113,19 +114,22 @@ impl Shard {
             }
         }
         self.budget.spend(work);
+        let mut is_changed = false;
         for (filter, sub) in missing {
-            self.subscribe_rewritten(session, TopicFilter::trusted(&filter), sub);
+            is_changed |= self.subscribe_rewritten(session, TopicFilter::trusted(&filter), sub);
         }
         self.meter(session);
         self.spread_interest();
+        is_changed && self.sessions[session].session.is_durable()
     }
 
+    /// Returns false if the subscription is not allowed.
     fn subscribe_rewritten(
         &mut self,
         session: SessionSlot,
         filter: TopicFilter<'_>,
         sub: Subscription,
-    ) {
+    ) -> bool {
         // an auth provider that judges each SUBSCRIBE cannot be asked without one
         let allowed =
             match !self.access.asks_subscribe() && self.rules_allow_subscription(session, filter) {
@@ -139,7 +143,8 @@ impl Shard {
                 1,
                 filter.full(),
             );
-            return self.subscription_refused(session, filter.full(), reason);
+            self.subscription_refused(session, filter.full(), reason);
+            return false;
         }
         self.router.subscribe(session, filter, sub);
         if filter.is_shared() {
@@ -147,6 +152,7 @@ impl Shard {
         }
         self.record_subscription(session, filter, sub, false);
         self.mark_rewritten(session, filter, true);
+        true
     }
 
     /// Notes, in the store too, whether the subscription to this qualified filter gets its messages in the client's layout.
