@@ -9,13 +9,14 @@ import pytest
 import yaml
 
 from api.routes import eventually
+from cluster.sessions import leave
 from groups.crew import HANGS, Crew
 from groups.site import dropped
 from harness import V5, Deadline
 from harness.backup import Operator, url
 from harness.ctl import Ctl
 from harness.login import bearer
-from harness.wire import SUBACK, opened, subscribe
+from harness.wire import SUBACK, opened, persistent, subscribe
 from tenants.site import door, listeners, put
 
 GROUP, BACKLOG = "/api/v1/group", "/api/v1/group/backlog"
@@ -135,6 +136,18 @@ def test_the_note_on_a_full_backlog_names_its_group(start):
     advice = site.ctl.run("why", "$share/workers/jobs/#", status=None).stdout
     assert "corqtt ctl groups" in advice
     assert "No messages are kept" not in advice
+
+
+@pytest.mark.parametrize("node_count", [1])
+@pytest.mark.parametrize(("policy", "named"), [("drop-oldest", []), ("drop-new", ["jobs/2"])])
+def test_why_names_no_topic_that_a_full_queue_has_kept(start, policy, named):
+    site = start(settings={"mqtt": {"limits": {"queue-messages": 2, "queue-full": policy}}})
+    absent = opened(site.nodes[0], V5, "absent", **persistent(V5))[0]
+    absent.subscribe("jobs/#", 1)
+    leave(absent)
+    site.crew.publish(3, key=str)
+    said = eventually(lambda: site.ctl.run("why", "absent", status=None).stdout, lambda text: "dropped" in text, "one is dropped")
+    assert re.findall(r'Last topic: "(.*?)"', said) == named
 
 
 def test_a_backlog_is_no_client_and_no_subscription(start):

@@ -61,6 +61,9 @@ impl Shard {
     #[cold]
     fn move_session_drops(&mut self, session: SessionSlot, topic: &str) {
         while let Some((reason, count)) = self.metrics.session_drops_mut().pop() {
+            // `topic` is that of the message which has pushed the oldest ones out
+            let is_other = reason == DropReason::QueueFullOldest;
+            let topic = if is_other { "" } else { topic };
             self.count_client_drops(session, reason, count, topic);
         }
     }
