@@ -270,6 +270,16 @@ impl Groups {
         }
     }
 
+    /// As [`Self::wake`], for a member that may have more room.
+    pub(crate) fn wake_unless_at_rest(&mut self, filter: &Arc<str>) {
+        if let Some(entry) = self.entries.get_mut(filter)
+            && !entry.is_at_rest
+            && !std::mem::replace(&mut entry.is_due, true)
+        {
+            self.due.push_back(filter.clone());
+        }
+    }
+
     #[inline]
     pub(crate) fn handle_interest(&mut self, interest: &Interest) {
         if matches!(interest.want, Want::Group { .. }) {
@@ -488,5 +498,23 @@ impl Groups {
     /// The group, if the id is that of a home which this shard has claimed.
     pub(crate) fn end_claim(&mut self, client_id: &str) -> Option<Arc<str>> {
         self.claims.remove(client_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_wakes_only_the_groups_that_are_not_at_rest() {
+        let mut groups = Groups::new(1, false);
+        let filters = ["$share/resting/t", "$share/busy/t"].map(Arc::<str>::from);
+        for (filter, is_at_rest) in filters.iter().zip([true, false]) {
+            let group = groups.take(filter);
+            groups.put_served(group, None, is_at_rest);
+            groups.wake_unless_at_rest(filter);
+        }
+        groups.assert_invariants();
+        assert_eq!(groups.due, [filters[1].clone()]);
     }
 }

@@ -3,6 +3,7 @@
 
 use corqtt_codec::{QoS, ReasonCode, namespace};
 use corqtt_session::{Cause, SessionKind};
+use foldhash::HashSet;
 
 use crate::mqtt::problems::shortened;
 use crate::net::reason::Close;
@@ -75,10 +76,13 @@ impl Shard {
         let entry = &self.sessions[session];
         let (slot, settings) = (entry.connection, &self.config.mqtt.groups);
         let (mut longest, mut is_over) = (None, false);
-        for filter in entry.session.groups() {
-            let Some((secs, topic)) = self.oldest_job(session, filter) else {
-                continue;
-            };
+        let groups = entry.session.groups();
+        let holding = groups.filter(|filter| self.holds_messages(session, filter));
+        // one pass finds the oldest job of each group
+        let (jobs, mut seen) = (entry.session.held_jobs(self.now), HashSet::default());
+        let oldest = jobs.filter(move |job| seen.insert(job.group));
+        for job in oldest.take(holding.count()) {
+            let (filter, secs, topic) = (job.group, job.held_ms / 1000, job.topic);
             let timeout = settings.ack_timeout_of(filter);
             is_over |= !timeout.is_zero() && secs >= timeout.as_secs();
             if secs >= settings.long_hold_secs(filter).1 {

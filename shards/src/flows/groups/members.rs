@@ -149,7 +149,7 @@ impl Shard {
             && let Some(entry) = self.sessions.get(session)
         {
             for filter in entry.session.groups() {
-                self.groups.wake(filter);
+                self.groups.wake_unless_at_rest(filter);
             }
         }
     }
