@@ -582,10 +582,28 @@ def test_a_qos_0_member_takes_no_job_of_a_declared_group(start: Start) -> None:
     assert subprocess.run(look, capture_output=True, check=False).stdout == b""
     await_group(site, backlog=2000, excluded=1)
     for command in (["why", onlooker.id], ["status"]):
-        eventually(lambda command=command: said(site, *command), lambda text: "declared group with QoS 0" in text, "it is named")
+        eventually(lambda command=command: said(site, *command), lambda text: "group with QoS 0" in text, "it is named")
     crew.hire()
     crew.await_each_done_once()
     assert onlooker.done == []
+
+
+def test_a_qos_0_member_gets_new_messages_and_nothing_of_a_stored_backlog(start: Start) -> None:
+    site = start()
+    crew = site.crew
+    (gone,) = crew.scale_to_zero(1)
+    stored = crew.publish(500)
+    opened(gone.broker, V5, gone.id)[0].close()
+    # some of these are on the backlog's shard
+    onlookers = [crew.hire(qos=0, clean=True) for _ in range(16)]
+    for command in (["why", onlookers[0].id], ["status"]):
+        eventually(lambda command=command: said(site, *command), lambda text: "group with QoS 0" in text, "it is named")
+    new = crew.publish(160)
+    crew.await_done(new)
+    assert sorted(crew.done) == new
+    worker = crew.hire()
+    crew.await_each_done_once()
+    assert sorted(worker.done) == stored
 
 
 def test_rules_for_share_decide_who_joins_a_group(start: Start, tmp_path: Path) -> None:

@@ -6,11 +6,12 @@ import time
 import pytest
 import yaml
 
+from cluster.sessions import leave
 from groups.crew import AWAY_SECONDS, HANGS, Crew
 from groups.site import dropped
 from harness import V5
 from harness.redis import store_flags
-from harness.wire import PUBCOMP, PUBLISH, PUBREC, ack, opened, publish
+from harness.wire import PUBCOMP, PUBLISH, PUBREC, ack, opened, persistent, publish
 
 pytestmark = pytest.mark.full
 
@@ -80,8 +81,8 @@ def test_clean_members_are_balanced_too(crew):
     assert min(len(first.done), len(second.done)) >= 140
 
 
-def test_a_qos_0_member_takes_from_a_backlog_only_if_there_is_no_other_kind(crew):
-    busy = crew.hire(HANGS)
+def test_a_qos_0_member_takes_from_a_backlog_in_memory_only_if_there_is_no_other_kind(crew):
+    busy = crew.hire(HANGS, clean=True)
     crew.publish(100)
     await_holding(crew, busy, FIRST_WINDOW)
     careless = crew.hire(qos=0, clean=True)
@@ -93,10 +94,10 @@ def test_a_qos_0_member_takes_from_a_backlog_only_if_there_is_no_other_kind(crew
 
 def test_a_qos_0_member_takes_from_a_backlog_only_as_fast_as_it_reads(crew):
     """20 MB are more than the broker buffers for a reader, so it would otherwise drop some."""
-    (gone,) = crew.scale_to_zero(1)
+    busy = crew.hire(HANGS, clean=True)
     crew.publish(1000, padding=20_000)
     crew.hire(qos=0, clean=True)
-    opened(gone.broker, V5, gone.id)[0].close()
+    opened(busy.broker, V5, busy.id)[0].close()
     # nothing reads the worker's socket meanwhile
     time.sleep(2)
     crew.await_each_done_once()
@@ -198,8 +199,10 @@ def test_a_qos_2_job_that_was_sent_stays_with_its_member(crew):
 
 
 def test_a_clean_member_gets_a_qos_2_job_behind_one_that_waits_for_a_commit(spawn, closing, tmp_path):
-    conf = "mqtt: {shared: {declared: [{group: stored, filter: jobs}]}}"
-    broker = spawn(conf=conf, arguments=store_flags("fjall", tmp_path), shards=1)
+    broker = spawn(arguments=store_flags("fjall", tmp_path), shards=1)
+    absent = opened(broker, V5, "absent", **persistent(V5))[0]
+    absent.subscribe("$share/stored/jobs", 2)
+    leave(absent)
     member, publisher = (closing(opened(broker)[0]) for _ in range(2))
     for group in ("stored", "unstored"):
         member.subscribe(f"$share/{group}/jobs", 2)

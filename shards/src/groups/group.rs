@@ -159,6 +159,11 @@ impl Group {
         }
     }
 
+    /// Whether a member has subscribed at QoS 1 or 2, on this shard or on one that has reported.
+    pub(crate) fn has_acknowledging_member(&self) -> bool {
+        self.members.acknowledges || self.remotes.any(|report| report.acknowledges)
+    }
+
     /// Whether a key of an ordered group has lately waited for a job that no connected member may get.
     pub(crate) fn has_declined_key(&self) -> bool {
         let owner = self.order.owner.as_ref();

@@ -67,7 +67,10 @@ impl Shard {
         if !self.keeps_backlog(is_persistent) {
             return false;
         }
-        if !self.groups.are_at_rest() && self.has_waiting(filter)
+        // members at QoS 0 would never get a message that is queued behind a stranded backlog
+        if !self.groups.are_at_rest()
+            && self.has_waiting(filter)
+            && (chosen.acknowledges() || !self.has_stranded_backlog(filter))
             || !self.deliver_at_once(Some(chosen), filter, is_persistent, None, outgoing, routed)
         {
             let place = (Kind::Main, is_persistent);

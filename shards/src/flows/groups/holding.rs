@@ -36,7 +36,9 @@ impl Shard {
             let excluded = subscriptions
                 .take(SUBSCRIPTIONS_MAX)
                 .find(|(filter, options)| {
-                    options.qos == QoS::AtMostOnce && self.needs_acknowledgements(filter)
+                    options.qos == QoS::AtMostOnce
+                        && (self.needs_acknowledgements(filter)
+                            || self.has_stranded_backlog(filter))
                 });
             if let Some(filter) = excluded.map(|(filter, _)| filter.to_owned()) {
                 let detail = format!("{:?}", shortened(&self.as_written(session, &filter)));

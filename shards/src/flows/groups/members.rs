@@ -9,6 +9,7 @@ use corqtt_session::{Outgoing, Window};
 
 use crate::access::table::Rules;
 use crate::flows::access::judge::{judge_read, names_of};
+use crate::groups::buckets::is_ordered;
 use crate::groups::group::{Group, Member, Members};
 use crate::groups::report::Report;
 use crate::routed::Routed;
@@ -213,18 +214,38 @@ impl Shard {
         }
     }
 
-    /// The connected members that may take from the backlog. Those at QoS 0 may only if the group has no other kind, and was
-    /// never declared.
+    /// The connected members that may take from the backlog. Those at QoS 0 may only if the group has no other kind, was never
+    /// declared, and has no stored backlog.
     pub(super) fn takers_of(&self, group: &Group) -> Vec<Member> {
         let (members, reachable) = (&group.members, self.reachable());
-        let has_no_other = !members.acknowledges
+        let has_no_other = !group.has_acknowledging_member()
             && !self.is_or_was_declared(group)
-            && !group.remotes.any(|report| report.acknowledges)
+            && !self.has_stored_backlog(group)
             && members.remotes.iter().all(|(stream, _, all)| {
                 let count = |report: &Report| report.members + report.segments;
                 !reachable.contains(*stream) || group.remotes.sum(*stream, count) == *all
             });
         let online = members.online.iter().copied();
         Vec::from_iter(online.filter(|member| member.acknowledges() || has_no_other))
+    }
+
+    /// Whether the backlog is stored for members that acknowledge. An ordered group stores its jobs for any member.
+    fn has_stored_backlog(&self, group: &Group) -> bool {
+        // a parked segment is in no route
+        let mut segments = group.segments.all().iter();
+        !is_ordered(group.members.strategy)
+            && (self.is_group_persistent(&group.filter)
+                || segments.any(|each| self.sessions[each.session].session.is_persistent()))
+    }
+
+    /// Whether a stored backlog waits on any shard, and the group has no member that may take it.
+    #[inline(never)]
+    pub(super) fn has_stranded_backlog(&self, filter: &str) -> bool {
+        self.groups.get(filter).is_some_and(|group| {
+            !group.has_acknowledging_member()
+                && self.has_stored_backlog(group)
+                && (self.has_waiting(filter)
+                    || group.remotes.any(|report| report.waited_secs.is_some()))
+        })
     }
 }
