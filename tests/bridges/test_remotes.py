@@ -20,6 +20,7 @@ from harness.login import first_login, log_in
 from harness.proxy import Proxy
 from harness.wire import CONNECT, PUBLISH, SUBSCRIBE
 from kafka.bridge import publish_numbered
+from sinks.site import flood
 
 HUB = "bridge/hub"
 
@@ -173,6 +174,20 @@ def test_a_forbidden_topic_holds_up_no_other_and_its_messages_can_be_sent_again(
     assert admin.delete(f"{LETTERS}/messages", source=HUB, id=found[3]["id"]) == {"deleted": 1}
     assert admin.post(f"{LETTERS}/resend", source=HUB) == {"sent": 9, "failed": 0, "error": None, "complete": True}
     assert (numbers(remote, "no"), admin.get(LETTERS)) == ([0, 1, 2, *range(4, 10)], [])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("version", [V311, V5])
+def test_more_forbidden_messages_in_a_row_than_a_bridge_holds_do_not_stop_it(bed, version):
+    remote = unruly(bed, version, at_topic("site/no", REFUSE))
+    site = bed.site(bridge(remote.bridge_port, rule("#", remote="site/"), version=version))
+    flood(site, [b"%d" % number for number in range(20_000)], "no")
+    await_problem(site, "refuses every message with 0x87" if version == V5 else "keeps closing at a message")
+    assert site.metric("corqtt_dead_letters") == 0
+    flood(site, [b"0", b"1", b"2"], "yes")
+    report(site, lambda found: found["queued"] == 0, 60)
+    # the first has come ahead of its turn too
+    assert (numbers(remote, "site/yes"), site.metric("corqtt_dead_letters")) == ([0, 0, 1, 2], 20_000)
 
 
 @pytest.mark.parametrize("version", [pytest.param(V311, marks=pytest.mark.full), V5])

@@ -137,9 +137,10 @@ class Connecting(Output):
 class Sink(Connecting):
     name, keeps_order = "sink/readings", False
 
-    def __init__(self, postgres, directory):
+    def __init__(self, postgres, directory, bytes_max=None):
         super().__init__(postgres.port)
-        self._table = Table(postgres, directory, "payload text")
+        check = f" CHECK (length(payload) <= {bytes_max})" if bytes_max else ""
+        self._table = Table(postgres, directory, f"payload text{check}")
 
     def settings(self, _directory):
         return {"sinks": [self._table.sink({"payload": "payload"}, port=self._link.port, topics=[FILTER], **self.keys)]}

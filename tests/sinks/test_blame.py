@@ -91,6 +91,30 @@ def test_a_flood_of_bad_messages_does_not_hide_a_good_one(start, new_table):
     )
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("topic", ["plant/broken", "plant/good"])
+def test_more_bad_messages_in_a_row_than_a_sink_holds_do_not_stop_it(start, new_table, topic):
+    table = new_table("n int CHECK (n >= 0)")
+    site = start(table.sink(VALUE))
+    flood(site.broker, [b"-1"] * 20_000, "plant/broken")
+    site.await_problem("check constraint")
+    assert site.letters() == []
+    flood(site.broker, [b"1"], topic)
+    site.drain()
+    assert (values(table), site.broker.metric("corqtt_dead_letters")) == ([1], 20_000)
+
+
+@pytest.mark.full
+def test_a_long_backlog_waits_whole_while_the_table_refuses_all_of_it(start, new_table):
+    table = new_table("n int CONSTRAINT wrong CHECK (n < 0)")
+    site = start(table.sink(VALUE))
+    flood(site.broker, numbers(20_000))
+    site.await_problem("check constraint")
+    table.server.sql(f"ALTER TABLE {table.name} DROP CONSTRAINT wrong")
+    site.drain()
+    assert (values(table), site.letters()) == (list(range(20_000)), [])
+
+
 def test_a_passing_error_makes_no_dead_letter(start, new_table):
     table = new_table("n int")
     fail = "IF NEW.n = 1 THEN RAISE deadlock_detected; END IF; RETURN NEW;"

@@ -87,7 +87,7 @@ impl Shard {
                 && self
                     .observers
                     .gates()
-                    .is_some_and(|gates| gates.drop_copy(&topic, own))
+                    .is_some_and(|gates| gates.drop_copy(&topic, message.topic))
             {
                 continue;
             }

@@ -158,7 +158,7 @@ impl Chunks {
             let lacks_room = output.refuses()
                 && (output.level(tenant, unsent_bytes) == Level::Full
                     || is_blocked(outlet, client_id, Some(topic), unsent_bytes));
-            if lacks_room && !outlet.wants_trial(client_id)
+            if lacks_room && !output.trials().wants(client_id)
                 || self.is_store_full && is_awaited(outlet)
                 || output.refuses() && !self.has_overflow_room(output)
             {
@@ -168,7 +168,7 @@ impl Chunks {
             trials.0 |= u64::from(lacks_room) << at;
         }
         for outlet in self.outlets(trials) {
-            outlet.note_trial(client_id);
+            outlet.output().trials().take(client_id);
         }
         None
     }
@@ -190,9 +190,10 @@ impl Chunks {
             let has_room = match output.refuses() {
                 true if is_promised => true,
                 true => {
-                    output.level(tenant, unsent_bytes) == Level::Open
-                        && !is_blocked(outlet, event.client_id, topic, unsent_bytes)
-                        && self.has_overflow_room(output)
+                    let is_open = output.level(tenant, unsent_bytes) == Level::Open
+                        && !is_blocked(outlet, event.client_id, topic, unsent_bytes);
+                    self.has_overflow_room(output)
+                        && (is_open || output.trials().take(event.client_id))
                 }
                 false => {
                     must_be_stored

@@ -52,14 +52,6 @@ pub trait Outlet: Debug + Send + Sync {
     fn is_blocked(&self, _client_id: &str, _topic: Option<&str>) -> bool {
         false
     }
-
-    /// Whether it wants this client's message although it has no room, to find out whether its receiver accepts any.
-    fn wants_trial(&self, _client_id: &str) -> bool {
-        false
-    }
-
-    /// Such a message was not refused.
-    fn note_trial(&self, _client_id: &str) {}
 }
 
 /// A client id, and the sequence of a connect.

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{TopicFilter, TopicName, namespace};
+use corqtt_codec::{FilterSet, TopicName, namespace};
 
-use super::output::{Output, OutputKind, Terms};
+use super::output::{Output, OutputKind};
 use super::pressure::Level;
 use super::table::Outputs;
 use crate::sinks::queue_topic_of;
@@ -16,16 +16,9 @@ pub(crate) struct Gates(Vec<Gate>);
 #[derive(Debug)]
 struct Gate {
     output: Arc<Output>,
-    terms: Arc<Terms>,
+    filters: FilterSet,
     /// The topic of a sink's copies.
     queue_topic: Option<String>,
-}
-
-impl Gate {
-    fn selects(&self, topic: TopicName<'_>) -> bool {
-        let mut filters = self.terms.filters.iter();
-        filters.any(|filter| TopicFilter::trusted(filter).matches(topic))
-    }
 }
 
 impl Gates {
@@ -36,7 +29,7 @@ impl Gates {
                 .split_once('/')
                 .filter(|_| output.kind() == OutputKind::Sink);
             Some(Gate {
-                terms: output.terms()?,
+                filters: FilterSet::new(&output.terms()?.filters),
                 queue_topic: sink.map(|(_, name)| queue_topic_of(name)),
                 output,
             })
@@ -49,7 +42,7 @@ impl Gates {
     }
 
     pub(crate) fn select(&self, topic: TopicName<'_>) -> bool {
-        self.0.iter().any(|gate| gate.selects(topic))
+        self.0.iter().any(|gate| gate.filters.matches(topic))
     }
 
     /// The full output that refuses a QoS 1 or 2 message, which is then counted. A bridge does not get its own messages, so
@@ -59,20 +52,28 @@ impl Gates {
         let is_own = |gate: &Gate| {
             OutputKind::output_of_session(publisher).is_some_and(|own| *own == **gate.output.name())
         };
-        let mut gates = self.0.iter();
-        let full = gates.find(|gate| {
-            gate.selects(topic) && gate.output.level(tenant, 0) == Level::Full && !is_own(gate)
-        })?;
-        full.output.count_refused();
-        Some(&full.output)
+        let full = self.0.iter().filter(|gate| {
+            gate.filters.matches(topic)
+                && gate.output.level(tenant, 0) == Level::Full
+                && !is_own(gate)
+        });
+        let full = full.map(|gate| &*gate.output);
+        // a message that one output refuses must not use up another's trial
+        let refusing = (full
+            .clone()
+            .find(|output| !output.trials().wants(publisher)))
+        .or_else(|| full.clone().find(|output| !output.trials().take(publisher)));
+        refusing.inspect(|output| output.count_refused())
     }
 
     /// Whether the sink with this topic of copies has no room for a message that cannot be refused, which is then counted.
-    pub(crate) fn drop_copy(&self, queue_topic: &str, tenant: Option<&str>) -> bool {
+    pub(crate) fn drop_copy(&self, queue_topic: &str, topic: TopicName<'_>) -> bool {
+        let tenant = namespace::split_topic(topic.as_str()).0;
         let mut gates = self.0.iter();
         let tight = gates.find(|gate| {
             gate.queue_topic.as_deref() == Some(queue_topic)
                 && gate.output.level(tenant, 0) > Level::Open
+                && !gate.output.trials().take(topic.as_str())
         });
         tight.inspect(|gate| gate.output.count_dropped(1)).is_some()
     }

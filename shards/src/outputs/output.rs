@@ -11,6 +11,7 @@ use corqtt_session::{QueueFull, SessionKind};
 
 use super::directory::{Directory, Lane, Layout, Size, Spool};
 use super::pressure::{Fill, Level, Pressure, TenantBytes};
+use super::trials::Trials;
 
 /// Stands for no limit, and leaves room for sums.
 pub(super) const UNLIMITED: u64 = 1 << 56;
@@ -127,6 +128,7 @@ pub struct Output {
     has_remote: AtomicBool,
     remote: Mutex<Pressure>,
     tenants: Mutex<TenantBytes>,
+    trials: Trials,
     dropped: AtomicU64,
     refused: AtomicU64,
     directory: Mutex<Directory>,
@@ -156,6 +158,7 @@ impl Output {
             has_remote: false.into(),
             remote: Mutex::default(),
             tenants: Mutex::default(),
+            trials: Trials::default(),
             dropped: 0.into(),
             refused: 0.into(),
             directory: Mutex::default(),
@@ -249,6 +252,11 @@ impl Output {
         self.is_shared.load(Relaxed)
     }
 
+    #[must_use]
+    pub const fn trials(&self) -> &Trials {
+        &self.trials
+    }
+
     /// The messages and events that had no room, since the start.
     #[must_use]
     pub fn dropped(&self) -> u64 {
@@ -276,11 +284,12 @@ impl Output {
         if !fill.is_near() || !self.refuses() {
             return Pressure::default();
         }
-        let plain = fill.plain_level();
+        let (plain, trials) = (fill.plain_level(), self.trials.renewed());
         if !self.is_shared() {
             return Pressure {
                 plain,
                 tenants: plain,
+                trials,
                 ..Pressure::default()
             };
         }
@@ -293,6 +302,7 @@ impl Output {
             by_tenant: higher
                 .map(|(tenant, level)| (tenant.to_owned(), level))
                 .collect(),
+            trials,
         }
     }
 
@@ -382,6 +392,7 @@ impl Output {
 
     /// Returns whether the other nodes' levels have changed.
     pub(super) fn set_remote(&self, pressure: Pressure) -> bool {
+        self.trials.set_remote(pressure.trials);
         let mut remote = lock(&self.remote);
         self.has_remote
             .store(pressure != Pressure::default(), Relaxed);

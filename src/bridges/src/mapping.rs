@@ -2,7 +2,7 @@
 //! Turns a PUBLISH from one broker into the message for the other: its topic, and the brokers that it has passed.
 
 use bytes::Bytes;
-use corqtt_codec::{Message, PropertiesBuf, Publish, PublishProperties};
+use corqtt_codec::{Message, PropertiesBuf, Publish, PublishProperties, TopicName};
 use corqtt_settings::bridges::Rule;
 use corqtt_shards::VIA_PROPERTY;
 
@@ -35,15 +35,8 @@ impl Mapping {
 
     pub(super) fn apply(&self, publish: &Publish<'_>, now_ms: u64) -> Result<Message, Skip> {
         let topic = publish.topic.ok_or(Skip::InvalidTopic)?;
-        let parts = Rule::map(&self.rules, topic).ok_or(Skip::NoRule)?;
         let properties = publish.properties.forwarded();
-        if self
-            .source
-            .as_ref()
-            .is_some_and(|source| has_passed(&properties, source))
-        {
-            return Err(Skip::Loop);
-        }
+        let parts = self.map(topic, &properties)?;
         Ok(Message {
             topic: parts.into_iter().collect(),
             qos: publish.qos,
@@ -55,6 +48,26 @@ impl Mapping {
                 .map(|secs| now_ms + u64::from(secs) * 1000),
             payload: Bytes::copy_from_slice(publish.payload),
         })
+    }
+
+    /// As [`Self::apply`], for a message that has the time until its expiry in place of that.
+    pub(super) fn apply_to_queued(&self, message: Message, now_ms: u64) -> Result<Message, Skip> {
+        let parts = self.map(TopicName::trusted(&message.topic), &message.properties)?;
+        Ok(Message {
+            topic: parts.into_iter().collect(),
+            properties: [&*message.properties, self.via.as_bytes()].concat().into(),
+            expires_at_ms: message.expires_at_ms.map(|left_ms| now_ms + left_ms),
+            ..message
+        })
+    }
+
+    /// The parts of the topic for the other broker.
+    fn map<'a>(&'a self, topic: TopicName<'a>, properties: &[u8]) -> Result<[&'a str; 2], Skip> {
+        let parts = Rule::map(&self.rules, topic).ok_or(Skip::NoRule)?;
+        match &self.source {
+            Some(source) if has_passed(properties, source) => Err(Skip::Loop),
+            _ => Ok(parts),
+        }
     }
 
     /// Whether a message from [`Self::apply`] had passed a broker before it came to its source.

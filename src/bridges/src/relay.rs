@@ -5,6 +5,7 @@
 //! acknowledged message: each broker sends again what it has in flight.
 
 mod packets;
+mod scout;
 mod session;
 
 use std::collections::BTreeSet;
@@ -15,12 +16,14 @@ use std::task::{Context, Poll};
 use corqtt_codec::PacketId;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::BridgeSession;
+use corqtt_shards::outputs::OutputKind;
 
+use self::scout::{Finding, Scout};
 use super::conflicts::Conflicts;
 use super::deadlines::{Awaited, Missed};
+use super::doubt::Doubt;
 use super::flow::{BYTES_MAX, Blame, Flow, Target};
 use super::handshake::{disconnect, state_message};
-use super::host::Host;
 use super::identity::Identity;
 use super::letters::{self, Resend};
 use super::limits::Limits;
@@ -28,6 +31,8 @@ use super::link::Link;
 use super::local::Local;
 use super::mapping::Mapping;
 use super::pacing::Rate;
+use super::placement::Placement;
+use super::queue_reader::QueueReader;
 use super::releases;
 use super::remote::Remote;
 use super::requests::Retries;
@@ -93,6 +98,10 @@ pub(super) struct Relay<'a> {
     resync: Resync,
     conflicts: Conflicts,
     letters: letters::Writer,
+    scout: Scout,
+    doubt: Doubt,
+    /// [`Flow::acknowledged`] of the outbound flow, as of the last report.
+    reported: u64,
     /// The packet id of the local session's latest message.
     message_id: u16,
     last_endpoint: Option<usize>,
@@ -110,7 +119,7 @@ impl<'a> Relay<'a> {
         status: &'a mut Status,
         (mut local, session): (Local, BridgeSession),
         broker_id: &str,
-        host: &Host,
+        Placement { host, client_id }: &Placement,
         mut left_open: LeftOpen,
     ) -> Self {
         left_open.resize(settings.endpoints.len(), BTreeSet::new());
@@ -132,6 +141,9 @@ impl<'a> Relay<'a> {
             resync: Resync::new(&settings),
             conflicts: Conflicts::new(&settings),
             letters: letters::Writer::new(host.dead_letters.clone(), settings.clone()),
+            doubt: Doubt::new(host, OutputKind::Bridge, &settings.name),
+            scout: Scout::new(QueueReader::new(host, client_id.clone())),
+            reported: 0,
             left_open,
             settings,
             status,
@@ -316,6 +328,7 @@ impl<'a> Relay<'a> {
     /// To be called several times a second.
     pub(super) async fn handle_tick(&mut self, now_ms: u64) -> Result<(), Lost> {
         self.report();
+        self.scout(now_ms);
         let reads = self.reads_remote();
         let Some(remote) = &mut self.remote else {
             return Ok(());
@@ -335,7 +348,32 @@ impl<'a> Relay<'a> {
         Ok(())
     }
 
+    fn scout(&mut self, now_ms: u64) {
+        let Direction { mapping, flow, .. } = &mut self.outbound;
+        let arrivals = flow.obstacle().map(|_| flow.position().next);
+        self.scout.handle_tick(arrivals, now_ms);
+        let is_free = |remote: &&mut Remote| remote.is_established && remote.resend.is_none();
+        let Some(remote) = self.remote.as_mut().filter(is_free) else {
+            return;
+        };
+        match self.scout.poll() {
+            None => {}
+            Some(Finding::Accepted) => flow.judge_later_acceptance(),
+            Some(Finding::Candidate(Resend { message, reply_to })) => {
+                let has_seen = |message: &_| {
+                    (remote.broker_id.as_ref()).is_some_and(|id| mapping.came_through(message, id))
+                };
+                let mapped = mapping.apply_to_queued(message, now_ms).ok();
+                let mapped = mapped.filter(|message| !has_seen(message));
+                remote.resend = mapped.map(|message| Resend { message, reply_to });
+            }
+        }
+    }
+
     fn report(&mut self) {
+        let acknowledged = self.outbound.flow.acknowledged();
+        let done = acknowledged - std::mem::replace(&mut self.reported, acknowledged);
+        self.doubt.report(done, self.obstacle().is_some());
         self.status.add_traffic_and_warn(
             &self.outbound.flow.take_counts(),
             &self.inbound.flow.take_counts(),

@@ -3,6 +3,7 @@
 //! once the database has it.
 
 mod batch;
+mod scout;
 mod worker;
 
 use std::collections::VecDeque;
@@ -16,19 +17,23 @@ use corqtt_codec::{Ack, Packet, PacketId, QoS, ReasonCode};
 use corqtt_platform::backoff::Backoff;
 use corqtt_port::kernel;
 use corqtt_settings::sinks::SinkSettings;
+use corqtt_shards::outputs::OutputKind;
 use corqtt_sinks::{Entry, Failure};
 use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use self::batch::{BATCH_MAX, Batch};
+use self::scout::Scout;
 use self::worker::{Work, Worker};
+use super::doubt::Doubt;
 use super::handshake::{self, disconnect};
 use super::letters::Resend;
 use super::link::Incoming;
 use super::local::Local;
 use super::order::Order;
 use super::placement::Placement;
+use super::queue_reader::QueueReader;
 use super::status::{Counts, Status};
 use super::subscriptions::Change;
 
@@ -59,6 +64,7 @@ pub(super) struct SinkDriver<'a> {
     arena: BytesMut,
     /// Why the database takes none of the oldest messages, and since when.
     obstacle: Option<(String, Instant)>,
+    doubt: Doubt,
     /// The worker is either here or in `job`.
     idle: Option<Worker>,
     job: Option<BoxFuture<'static, (Worker, Result<(), Failure>)>>,
@@ -77,9 +83,15 @@ impl<'a> SinkDriver<'a> {
     ) -> Self {
         // the shard gives any filter of a sink that sink's own topic
         local.change(&Change::subscribe("sink", QoS::ExactlyOnce), false);
-        let letters = placement.host.dead_letters.clone();
+        let host = &placement.host;
+        let scout = Scout::new(QueueReader::new(host, placement.client_id.clone()));
         Self {
-            idle: Some(Worker::new(settings.clone(), letters)),
+            idle: Some(Worker::new(
+                settings.clone(),
+                host.dead_letters.clone(),
+                scout,
+            )),
+            doubt: Doubt::new(host, OutputKind::Sink, &settings.name),
             settings,
             status,
             local,
@@ -254,6 +266,8 @@ impl<'a> SinkDriver<'a> {
             // an attempt may be long, and its pause follows it
             self.began = Instant::now();
         }
+        self.doubt
+            .report(done.len() as u64, self.obstacle.is_some());
         for (qos, id) in done {
             let ack = Ack::new(id, ReasonCode::SUCCESS);
             self.local.link.send(&match qos {
@@ -280,6 +294,7 @@ impl<'a> SinkDriver<'a> {
     }
 
     fn report(&mut self) {
+        self.doubt.report(0, self.obstacle.is_some());
         // lets the rate of an idle sink fall
         self.status
             .add_traffic(&Counts::default(), &Counts::default());

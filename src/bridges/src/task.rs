@@ -231,7 +231,7 @@ impl Task {
             &mut self.status,
             (local, session),
             &dialer.broker_id,
-            &self.host,
+            &dialer.placement,
             std::mem::take(&mut self.left_open),
         );
         let mut driver = Driver::new(relay, dialer, identity);

@@ -87,14 +87,4 @@ impl Outlet for SelectingOutlet {
             .as_ref()
             .is_some_and(|webhook| webhook.is_client_waiting(client_id))
     }
-
-    fn wants_trial(&self, client_id: &str) -> bool {
-        (self.webhook.as_ref()).is_some_and(|webhook| webhook.health().trials().wants(client_id))
-    }
-
-    fn note_trial(&self, client_id: &str) {
-        if let Some(webhook) = &self.webhook {
-            webhook.health().trials().add(client_id);
-        }
-    }
 }

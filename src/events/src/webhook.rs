@@ -7,7 +7,6 @@ mod exporter;
 mod group;
 mod health;
 mod signature;
-mod trials;
 mod waiting;
 
 use std::sync::Arc;

@@ -32,7 +32,7 @@ const ARENA_BYTES: usize = 32 << 10;
 const ITEMS_BYTES_MAX: usize = 16 << 20;
 
 /// A sink's copy of a message.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Entry {
     /// The properties, then the payload.
     bytes: Bytes,

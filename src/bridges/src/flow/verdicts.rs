@@ -214,6 +214,21 @@ impl Flow {
             .note_acceptance(&self.begun[at].message);
     }
 
+    /// The target has accepted a message that is behind all of the flow's, so their next refusal counts.
+    pub(crate) fn judge_later_acceptance(&mut self) {
+        self.repeat_refused();
+        let verdicts = &mut self.verdicts;
+        verdicts.accepted_seq = self.arrivals + 1;
+        let passes = std::mem::take(&mut verdicts.passes);
+        // more of the same may lie between, which then need no further proof
+        let open = self.begun.iter().filter(|entry| entry.is_open());
+        for entry in
+            open.filter(|entry| passes.refusal.is_some() && !passes.tried.differs(&entry.message))
+        {
+            verdicts.forbidden.note_refusal(&entry.message);
+        }
+    }
+
     /// Precedes the return of the messages in flight. Returns whether the end was a step of a pass, which has its own pauses.
     pub(super) fn judge_loss(&mut self, blame: Blame, now_ms: u64) -> bool {
         self.repeat_refused();

@@ -13,7 +13,7 @@ pub(super) const BATCH_MAX: usize = 4096;
 /// A batch begins small and grows while it is quick, so that a slow link costs no timeout.
 const FIRST_BYTES: usize = 64 << 10;
 const BYTES_MAX: usize = 4 << 20;
-/// How far the sink looks behind messages that the database refuses.
+/// How much the sink holds of messages that the database refuses.
 const REFUSED_BYTES_MAX: usize = 16 << 20;
 /// How long a size is kept after the server has refused a larger one.
 const TOO_LARGE_HOLD: Duration = Duration::from_secs(300);
@@ -104,20 +104,27 @@ impl Batch {
             .first()?
             .stamp()
             .map_or("", |stamp| stamp.topic);
-        let is_full = self.refused >= 2 * BATCH_MAX || self.refused_bytes >= REFUSED_BYTES_MAX;
-        let next = match is_full {
-            true => {
-                "too many are refused to look behind them, so all wait until the table takes them, or the key only keeps them out"
-            }
-            false => {
-                "if only that message is bad, the next good one makes it a dead letter; otherwise all wait until the table or the sink's keys are mended"
-            }
-        };
         Some(format!(
-            "the database refuses a message to {:?}, and has accepted no later one: {}; {next}",
+            "the database refuses a message to {:?}, and has accepted no later one: {}; if only that message is bad, the next good one makes it a dead letter; otherwise all wait until the table or the sink's keys are mended",
             crate::status::shown(topic),
             self.reason
         ))
+    }
+
+    /// The oldest refused entries, if there are so many that no attempt reaches a later message.
+    pub(super) fn blocking(&self) -> Option<&[Entry]> {
+        let is_full = self.refused >= 2 * BATCH_MAX || self.refused_bytes >= REFUSED_BYTES_MAX;
+        let mut bytes = 0;
+        let oldest = self.entries[..self.refused].iter().take_while(|entry| {
+            bytes += entry.size();
+            bytes <= BYTES_MAX || bytes == entry.size()
+        });
+        (is_full || self.is_blocked).then(|| &self.entries[..oldest.count()])
+    }
+
+    /// The database has accepted a message that is not in the batch.
+    pub(super) const fn note_acceptance(&mut self) {
+        self.attempts = 0;
     }
 
     pub(super) fn set_aside(&mut self, index: usize) -> &Entry {
@@ -127,13 +134,14 @@ impl Batch {
 
     pub(super) fn committed(&mut self, staged: Staged, is_quick: bool) {
         let (bytes, now) = (size(self.due()), Instant::now());
+        // before the limit changes what is due
+        self.is_blocked = staged.taken == staged.waiting.len() && staged.taken < self.due().len();
         self.is_cut = self.untried_bytes >= self.limit.bytes();
         if staged.is_too_large {
             self.limit.failed(bytes, now + TOO_LARGE_HOLD);
         } else if is_quick && self.is_cut {
             self.limit.succeeded(now);
         }
-        self.is_blocked = staged.taken == staged.waiting.len() && staged.taken < self.due().len();
         let mut waiting = staged.waiting.iter().peekable();
         let all = take(&mut self.entries).into_iter().zip(take(&mut self.ids));
         for (index, (entry, id)) in all.enumerate() {

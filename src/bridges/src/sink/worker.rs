@@ -14,6 +14,7 @@ use corqtt_shards::sinks::Stamped;
 use corqtt_sinks::{Entry, Failure, Staged, Writer};
 
 use super::batch::Batch;
+use super::scout::Scout;
 use crate::letters::Resend;
 use crate::status::{Counts, Skip};
 
@@ -33,16 +34,22 @@ pub(super) struct Worker {
     writer: Option<Writer>,
     /// Stays until it is committed, also through a new connection.
     pub(super) batch: Batch,
+    scout: Scout,
     counts: Counts,
 }
 
 impl Worker {
-    pub(super) fn new(settings: Arc<SinkSettings>, letters: Arc<DeadLetters>) -> Self {
+    pub(super) fn new(
+        settings: Arc<SinkSettings>,
+        letters: Arc<DeadLetters>,
+        scout: Scout,
+    ) -> Self {
         Self {
             settings,
             letters,
             writer: None,
             batch: Batch::new(),
+            scout,
             counts: Counts::default(),
         }
     }
@@ -95,6 +102,7 @@ impl Worker {
                 .collect(),
         )
         .await;
+        self.judge_by_later_messages(writer).await?;
         let began = Instant::now();
         let mut staged = writer.stage(self.batch.due(), self.batch.attempt()).await?;
         let is_quick = began.elapsed() < self.settings.timeout / 4;
@@ -102,7 +110,30 @@ impl Worker {
         self.set_aside(std::mem::take(&mut staged.refused)).await;
         writer.commit().await?;
         self.count(&staged);
+        if staged.written > 0 || staged.waiting.is_empty() {
+            self.scout.reset();
+        }
         self.batch.committed(staged, is_quick);
+        Ok(())
+    }
+
+    /// Tries the refused entries that fill the batch together with later messages of the queue, and sets the bad ones aside.
+    /// The attempt is rolled back, since those messages come again in their turn.
+    async fn judge_by_later_messages(&mut self, writer: &mut Writer) -> Result<(), Failure> {
+        let Some(blocking) = self.batch.blocking() else {
+            return Ok(());
+        };
+        let later = self.scout.sample().await.iter();
+        let later = later.filter(|entry| covers(&self.settings, entry));
+        let entries = Vec::from_iter(blocking.iter().chain(later).cloned());
+        let mut staged = writer.stage(&entries, self.batch.attempt()).await?;
+        writer.roll_back().await?;
+        staged.refused.retain(|(index, _)| *index < blocking.len());
+        self.scout.set_proven(!staged.refused.is_empty());
+        if !staged.refused.is_empty() {
+            self.batch.note_acceptance();
+        }
+        self.set_aside(staged.refused).await;
         Ok(())
     }
 

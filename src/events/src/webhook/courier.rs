@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use corqtt_platform::delivery::{Answer, Verdict, judge};
-use corqtt_port::kernel::wall_ms;
+use corqtt_port::kernel::{boottime_ns, wall_ms};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -126,7 +126,7 @@ impl<'a> Courier<'a> {
                     && self.probe(&endpoint, group, attempts, &mut reasons).await;
             if judge(answer, count, takes_others) == Verdict::Wait {
                 if answer == Answer::Refused {
-                    self.health.trials().handle_doubt();
+                    self.health.trials().handle_doubt(boottime_ns() / 1_000_000);
                 }
                 return;
             }

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::locks::lock;
+use corqtt_shards::outputs::Trials;
 use tokio::time::Instant;
 
 use super::endpoint::Failure;
-use super::trials::Trials;
 use crate::delivery::Metrics;
 use crate::throttle::Throttle;
 
@@ -25,7 +25,6 @@ pub struct Health {
     is_held_up: AtomicBool,
     /// The end of a `Retry-After`, or of a pause.
     not_before: Mutex<Instant>,
-    trials: Trials,
 }
 
 #[derive(Debug, Default)]
@@ -49,7 +48,6 @@ impl Health {
             is_paused: false.into(),
             is_held_up: false.into(),
             not_before: Instant::now().into(),
-            trials: Trials::default(),
         }
     }
 
@@ -57,8 +55,8 @@ impl Health {
         &self.metrics
     }
 
-    pub(crate) const fn trials(&self) -> &Trials {
-        &self.trials
+    pub(super) fn trials(&self) -> &Trials {
+        self.metrics.output().trials()
     }
 
     /// False if the last request has failed, or an earlier one has yet to succeed.
@@ -104,7 +102,7 @@ impl Health {
     }
 
     pub(super) fn sent(&self, events: usize) {
-        self.trials.handle_done(events);
+        self.trials().handle_done(events as u64);
         self.metrics.sent.fetch_add(events as u64, Relaxed);
         if !self.metrics.is_up.swap(true, Relaxed)
             && std::mem::take(&mut lock(&self.failures).is_logged)
@@ -129,7 +127,7 @@ impl Health {
     }
 
     pub(super) fn rejected(&self, events: usize, reason: &str) {
-        self.trials.handle_done(events);
+        self.trials().handle_done(events as u64);
         let total = self.metrics.rejected.fetch_add(events as u64, Relaxed) + events as u64;
         self.metrics.is_up.store(true, Relaxed);
         if lock(&self.failures).rejections.is_due() {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use corqtt_codec::namespace;
 use corqtt_platform::backoff::Backoff;
 use corqtt_port::locks::lock;
-use corqtt_shards::outputs::Size;
+use corqtt_shards::outputs::{Size, Trials};
 use foldhash::{HashMap, HashSet};
 use futures_util::{StreamExt, stream};
 use xxhash_rust::xxh3::xxh3_128;
@@ -21,7 +21,6 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::courier::Courier;
 use super::endpoint::Failure;
 use super::group::{Group, Item};
-use super::trials::{TRIALS_MAX, TRIALS_PER_CLIENT};
 use crate::delivery::Reader;
 use crate::lists::{ALL, Lists, Value};
 use crate::migration::ListsFile;
@@ -34,7 +33,7 @@ const PAGE_BYTES: u64 = 256 << 10;
 /// A rejected event is judged by those behind it, so its page has more, and a few events even if they are large.
 const REJECTED_PAGE_BYTES: u64 = 2 << 20;
 const REJECTED_PAGE_MIN: Size = Size {
-    count: 1 + TRIALS_PER_CLIENT as u64,
+    count: 1 + Trials::PER_SOURCE as u64,
     bytes: 32 << 20,
 };
 /// How long one client catches up before all have their turn again.
@@ -131,7 +130,7 @@ impl Waiting {
         let bytes: u64 = values.iter().map(|(_, value)| value.len() as u64).sum();
         // The JSON is larger than the entries that it replaces, and those may fill the output already. A few events at a time are
         // large ones, which grow little, or trials, which must get behind the rejected event.
-        let has_room = values.len() <= TRIALS_MAX
+        let has_room = values.len() <= Trials::MAX
             || (self.lists.output().bytes_max())
                 .is_none_or(|limit| self.bytes() + bytes <= 2 * limit);
         let is_added = has_room
