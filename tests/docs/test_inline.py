@@ -36,7 +36,6 @@ TRACE = "corqtt ctl trace --topic FILTER"
 TRIALS = ("corqtt --conf=FOLDER/corqtt.yml", "corqtt --conf=site/NAME/corqtt.yml")
 # Where other tests run a command, with arguments of their own.
 RUN_BY = {
-    "corqtt ctl dead-letters group/NAME": "groups/test_failures.py",
     "corqtt ctl groups NAME --purge": "groups/test_removed.py",
     "corqtt ctl outputs NAME --purge": "docs/test_connect.py",
     "corqtt ctl why CLIENT": "docs/test_operate.py",
