@@ -162,16 +162,18 @@ def test_a_late_host_gets_the_births(checkout):
     assert copies == "metrics of line1\n"
 
 
-@OUTPUTS.runs("Dead letters")
 def test_a_dead_letter_is_sent_again(checkout):
-    settings, listing, resend = OUTPUTS["Dead letters"]
     start_remote(checkout)
     subscribe = "mosquitto_sub -p 1884 -i archive -c -q 1 -t sensors/camera"
     checkout.run(f"{subscribe} -E")
-    checkout.write(settings, "corqtt.yml")
+    bridge = "name: hub, address: ['mqtt://127.0.0.1:1884'], max-packet-size: 128, topics: [{filter: 'sensors/#', qos: 1}]"
+    (checkout.directory / "corqtt.yml").write_text(f"mqtt: {{bridges: [{{{bridge}}}]}}")
     checkout.serve(WITH_SETTINGS)
     log_in(checkout)
     checkout.run("corqtt ctl bridges --wait")
-    checkout.run(listing, repeat="dead-letters")
-    checkout.run(resend)
+    checkout.run(f"mosquitto_pub -t sensors/camera -m {'0' * 200} -q 1")
+    checkout.wait_until("corqtt ctl dead-letters | grep -E '^bridge/hub +1 '")
+    assert "sensors/camera  too-large" in checkout.run("corqtt ctl dead-letters bridge/hub")
+    checkout.run("sed -i 's/max-packet-size: 128/max-packet-size: 1MiB/' corqtt.yml && corqtt ctl reload")
+    assert checkout.run("corqtt ctl dead-letters bridge/hub --resend") == "sent 1 letter\n"
     assert checkout.run(f"{subscribe} -C 1") == "0" * 200 + "\n"
