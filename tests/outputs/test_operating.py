@@ -42,6 +42,8 @@ def test_an_output_is_reported_as_it_fills_is_full_and_drains(new_site, output, 
 
     site.fill()
     await_line(site, f"the output {output.name} is full, so QoS 1 and 2 messages for it are refused")
+    if not output.is_local:
+        site.until(lambda: {of["state"] for of in site.queues(output)} == {"full"}, "each node that refuses says so")
     assert site.ctl().run("status", status=None).returncode != 0
     assert any(row[0] == output.name and "full" in row for row in site.ctl().table("outputs"))
     holder = site.nodes[site.holder(output)]
@@ -53,7 +55,7 @@ def test_an_output_is_reported_as_it_fills_is_full_and_drains(new_site, output, 
     output.open(site)
     output.verify(site)
     site.until(lambda: site.total(output, "count") == 0, "the queue is empty")
-    assert {of["state"] for of in site.queues(output)} == {"open"}
+    site.until(lambda: {of["state"] for of in site.queues(output)} == {"open"}, "all nodes know of the room")
     site.until(lambda: not site.says(f"the output {output.name}"), "status no longer names the output")
 
 

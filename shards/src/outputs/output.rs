@@ -306,6 +306,12 @@ impl Output {
         }
     }
 
+    /// The levels that the other nodes' queues cause.
+    #[must_use]
+    pub fn remote_pressure(&self) -> Pressure {
+        lock(&self.remote).clone()
+    }
+
     /// The level for a message of `tenant` or of none, if the queue had `unsent_bytes` more.
     #[inline]
     pub(crate) fn level(&self, tenant: Option<&str>, unsent_bytes: u64) -> Level {

@@ -45,6 +45,15 @@ impl Pressure {
         })
     }
 
+    /// For everybody, or for the tenant that has filled the output most.
+    #[must_use]
+    pub fn highest(&self) -> Level {
+        self.by_tenant
+            .values()
+            .copied()
+            .fold(self.plain, Level::max)
+    }
+
     /// Raises each level to that of `other`.
     pub fn merge(&mut self, other: &Self) {
         for (tenant, level) in &other.by_tenant {

@@ -37,10 +37,23 @@ impl Sources {
         all
     }
 
+    /// Of this node's queue.
     pub(super) fn state_of(&self, output: &Output) -> OutputState {
-        let (used, pressure) = (output.used_part(), output.pressure());
-        let highest = pressure.by_tenant.into_values().max();
-        match highest.unwrap_or_default().max(pressure.plain) {
+        self.state_at(output, output.pressure().highest())
+    }
+
+    /// As this node's publishers meet it. They are refused for a full queue on another node too.
+    pub(super) fn state_for_publishers(&self, output: &Output) -> OutputState {
+        let mut pressure = output.pressure();
+        if output.refuses() {
+            pressure.merge(&output.remote_pressure());
+        }
+        self.state_at(output, pressure.highest())
+    }
+
+    fn state_at(&self, output: &Output, level: Level) -> OutputState {
+        let used = output.used_part();
+        match level {
             // a bridge that has lost its outbound rules has no terms, and still sends its queue
             _ if output.terms().is_none() && self.tenant_of_receiver(output.name()).is_none() => {
                 OutputState::Removed

@@ -118,7 +118,7 @@ fn describe_all(sources: &Sources) -> Vec<OutputQueue> {
 }
 
 fn describe(sources: &Sources, output: &Output, node: &str) -> OutputQueue {
-    let (size, state) = (output.size(), sources.state_of(output));
+    let (size, state) = (output.size(), sources.state_for_publishers(output));
     let queue_full = match output.queue_full() {
         QueueFull::Reject => "reject",
         QueueFull::DropOldest => "drop-oldest",
