@@ -282,6 +282,7 @@ def test_an_error_code_makes_a_dead_letter_that_outlasts_a_crash(start: Start, q
     found = letters(site, 50)
     assert sorted(numbers(found)) == list(range(50))
     assert {(letter["client_id"], "0x80" in letter["reason"]) for letter in found} == {("picky", True)}
+    site.nodes[0].await_line("job becomes a dead letter")
     await_group(site, backlog=0, held=0)
     assert dropped(site.nodes, "refused-by-client") == 0
     site.restart("kill")

@@ -75,6 +75,7 @@ def test_a_refused_message_waits_for_a_later_one(start, new_table):
     flood(site.broker, [b"2"])
     site.drain()
     assert (values(table), [letter["payload"] for letter in site.letters()]) == ([1, 2], ["no number", "-1"])
+    site.broker.await_line("is kept as a dead letter")
 
 
 def test_a_flood_of_bad_messages_does_not_hide_a_good_one(start, new_table):
@@ -153,6 +154,15 @@ def test_a_lone_bad_point_is_a_dead_letter_whatever_the_words(start, cloud, stat
     site.drain()
     assert [(letter["payload"], letter["reason"]) for letter in site.letters()] == [("ON", f"status {status}: {words}")]
     until(site.report, lambda report: report["out"]["messages"] == 2, "only the others are counted")
+
+
+@pytest.mark.full
+def test_more_bad_points_in_a_row_than_a_sink_holds_do_not_stop_it(start, cloud):
+    cloud.answer = lambda lines: (400, "column type", {}) if b"=true" in lines or not lines else (204, None, {})
+    site = start(cloud.sink())
+    flood(site.broker, [b"ON"] * 8500 + [b"1"])
+    site.drain()
+    assert (site.report()["out"]["messages"], site.broker.metric("corqtt_dead_letters")) == (1, 8500)
 
 
 @pytest.mark.parametrize("body", [b"<html>Please log in</html>", b"OK"])

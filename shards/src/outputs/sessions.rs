@@ -18,6 +18,8 @@ use crate::waiter::Waiter;
 
 /// How often the queues that only shrink are measured (ms).
 const MEASURE_MS: u64 = 20;
+/// The least time between two log lines about the dead letters of groups.
+const LETTER_LINES_MS: u64 = 60_000;
 
 /// What a spool of a lane takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -67,6 +69,7 @@ pub(crate) struct OutputSessions {
     version: u64,
     /// The tenants' changes as of the last look at the declared groups.
     declared_at: Option<u64>,
+    next_letter_line_ms: u64,
 }
 
 #[derive(Debug)]
@@ -109,6 +112,7 @@ impl OutputSessions {
             limits,
             version: 0,
             declared_at: None,
+            next_letter_line_ms: 0,
         }
     }
 
@@ -424,6 +428,15 @@ impl OutputSessions {
     /// Whether the tenants have changed since the last call.
     pub(crate) fn sees_tenants_change(&mut self, changes: u64) -> bool {
         self.declared_at.replace(changes) != Some(changes)
+    }
+
+    /// Whether a job's dead letter is to be logged.
+    pub(crate) const fn logs_letter(&mut self, now_ms: u64) -> bool {
+        let is_due = now_ms >= self.next_letter_line_ms;
+        if is_due {
+            self.next_letter_line_ms = now_ms + LETTER_LINES_MS;
+        }
+        is_due
     }
 
     pub(crate) fn assert_invariants(&self) {

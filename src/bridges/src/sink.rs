@@ -34,7 +34,7 @@ use super::local::Local;
 use super::order::Order;
 use super::placement::Placement;
 use super::queue_reader::QueueReader;
-use super::status::{Counts, Status};
+use super::status::{Counts, Skip, Status};
 use super::subscriptions::Change;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -53,6 +53,8 @@ const BACKOFF: Backoff = Backoff {
 /// How long each step of closing waits.
 const CLOSE_STEP: Duration = Duration::from_secs(1);
 const CLOSED: &str = "its local connection was closed";
+const SET_ASIDE: &str =
+    "a message cannot be written, and is kept as a dead letter; corqtt ctl dead-letters says why";
 
 pub(super) struct SinkDriver<'a> {
     settings: Arc<SinkSettings>,
@@ -256,8 +258,11 @@ impl<'a> SinkDriver<'a> {
 
     fn end(&mut self, mut worker: Worker, outcome: Result<(), Failure>) {
         // before the acknowledgements, so that no message leaves the queue uncounted
-        self.status
-            .add_traffic(&worker.take_counts(), &Counts::default());
+        let counts = worker.take_counts();
+        self.status.add_traffic(&counts, &Counts::default());
+        if counts.skipped[Skip::Refused as usize] > 0 {
+            self.status.warn(SET_ASIDE.to_owned());
+        }
         let done = worker.batch.take_done();
         let since = self.obstacle.take().filter(|_| worker.batch.is_stuck());
         let since = since.map_or_else(Instant::now, |(_, since)| since);

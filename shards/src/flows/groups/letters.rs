@@ -96,6 +96,10 @@ impl Shard {
             output.count_dropped(1);
             return None;
         }
+        if self.outputs.logs_letter(self.now.mono_ms) {
+            let shown = namespace::written(None, group);
+            log::warn!(group = &*shown, reason = reason.as_str(); "a shared group's job becomes a dead letter; corqtt ctl dead-letters lists them");
+        }
         let letter = DeadLetter {
             at_ms: self.now.wall_ms,
             reason,
