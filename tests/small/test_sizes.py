@@ -33,6 +33,15 @@ def test_a_small_memory_max_brings_no_warning_about_the_cache(spawn, tmp_path, s
     assert [line for line in broker.lines if "WARN" in line and "cache" in line] == []
 
 
+def test_long_retained_topics_leave_memory_for_the_index_of_the_store(spawn, tmp_path, store):
+    conf = yaml.safe_dump({"mqtt": {"limits": {"memory-max": "256MiB"}}})
+    wire, _ = opened(spawn(conf=conf, arguments=store_flags(store, tmp_path), level="info"))
+    topics = (f"{number}/".ljust(60_000, "t") for number in range(500))
+    refused = next((topic for topic in topics if wire.publish(topic, b"x", qos=1, retain=True).reason == 0x97), None)
+    assert refused, "30 MB of topics were retained"
+    assert wire.publish("short", refused.encode(), qos=1, retain=True).reason < 0x80
+
+
 def test_a_large_message_fits_into_a_small_memory_max_or_is_refused(spawn, tmp_path, store):
     conf = yaml.safe_dump({"mqtt": {"limits": {"memory-max": "32MiB"}}})
     broker = spawn(conf=conf, arguments=store_flags(store, tmp_path), level="info", shards=1)

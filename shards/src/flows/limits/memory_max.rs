@@ -40,6 +40,10 @@ const ACCEPT_PERCENT: u64 = 110;
 /// rest.
 const LARGE_RETAINED_PERCENT: u64 = 50;
 const RETAINED_PERCENT: u64 = 75;
+/// The same for a stored message with a topic of `LONG_TOPIC_BYTES` or more. The store's index holds such a topic whole, and a
+/// compaction of that index several times.
+const LONG_TOPIC_RETAINED_PERCENT: u64 = 10;
+const LONG_TOPIC_BYTES: usize = 1024;
 /// While memory is full, a client may still have this many subscriptions, with filters of up to `SHORT_FILTER_BYTES`.
 const FEW_SUBSCRIPTIONS: usize = 100;
 const SHORT_FILTER_BYTES: usize = 256;
@@ -227,7 +231,9 @@ impl Shard {
         more: usize,
     ) -> Result<(), Limited> {
         let is_large = message.size() >= LARGE_PAYLOAD_BYTES_MIN;
-        let percent = if is_large {
+        let percent = if message.topic.len() >= LONG_TOPIC_BYTES && self.persistence.has_store() {
+            LONG_TOPIC_RETAINED_PERCENT
+        } else if is_large {
             LARGE_RETAINED_PERCENT
         } else {
             RETAINED_PERCENT
