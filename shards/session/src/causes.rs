@@ -448,7 +448,7 @@ causes! {
         "the worker has held a job for a long time, and will be disconnected at mqtt.shared.ack-timeout",
         "check whether it hangs or forgets to acknowledge, or raise that timeout if jobs take so long";
     MemberAtQos0 "member-at-qos-0", Clients, Once,
-        "the worker has joined a declared group with QoS 0, so it gets none of the group's QoS 1 and 2 messages",
+        "the worker has joined a group with QoS 0, so it gets none of the group's stored jobs",
         "subscribe with QoS 1, or look at the backlog with corqtt ctl groups NAME --backlog";
     /// While 64 KiB wait behind its socket.
     SocketFull "socket-full", Clients, Once,
