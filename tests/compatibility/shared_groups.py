@@ -196,7 +196,8 @@ def verify(nodes: Sequence[SpawnedBroker]) -> None:
             if group.member == "persistent":
                 worker = resumed(end, V5, f"{group.name}-member", **login() | persistent(V5, FOREVER))
             else:
-                worker = join(end, group, "worker", **login())
+                # a declared group grants QoS 2 only to a persistent session
+                worker = join(end, group, "worker", **login(is_persistent=group.is_declared and group.qos == 2))
             assert_jobs([worker.expect_message() for _ in range(group.jobs)], tenant, group)
             await_listed(admin, tenant, group, 0)
             assert publisher.publish(group.topic(0), b"new", qos=group.qos).reason == 0

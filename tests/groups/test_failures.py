@@ -22,6 +22,7 @@ from groups.test_operators import BACKLOG, WORKERS, await_group, numbers, series
 from groups.test_removed import PROBE, await_no_subscriber
 from harness import V5
 from harness.backup import url
+from harness.client import Client
 from harness.ctl import Ctl
 from harness.login import bearer
 from harness.wire import PUBACK, PUBCOMP, PUBLISH, PUBREC, ack, opened, persistent
@@ -273,7 +274,9 @@ def test_a_qos_2_job_keeps_its_attempts_and_its_place_through_a_restart(start: S
 @pytest.mark.parametrize(("qos", "kind"), [(1, PUBACK), (2, PUBREC)])
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "persistent"])
 def test_an_error_code_makes_a_dead_letter_that_outlasts_a_crash(start: Start, qos: int, kind: int, clean: bool) -> None:
-    site = start(DECLARED)
+    # a declared group grants a clean member no QoS 2
+    site = start()
+    site.crew.scale_to_zero(1)
     site.crew.publish(50, qos=qos)
     worker = opened(site.nodes[0], V5, "picky", **({} if clean else persistent(V5)))[0]
     worker.subscribe(site.crew.filter, qos)
@@ -370,15 +373,29 @@ def test_the_qos_2_jobs_of_a_session_that_ends_are_dead_letters(start: Start) ->
     """paho gives a job to the application after PUBREL."""
     site = start(DECLARED)
     crew = site.crew
-    victim = crew.hire(HANGS, qos=2, clean=True)
+    victim = crew.hire(HANGS, qos=2)
     crew.publish(20, qos=2)
     crew.until(lambda: len(victim.held) == 4, "the worker holds its window")
-    victim.drop()
+    victim.disconnect(session_expiry_interval=0)
     crew.hire(qos=2)
     crew.await_done(set(crew.accepted) - set(victim.held))
     assert sorted(numbers(letters(site, 4))) == sorted(victim.held)
     site.ctl.run("dead-letters", SOURCE, "--resend")
     crew.await_each_done_once()
+
+
+@pytest.mark.parametrize("strategy", ["round-robin", "sticky"])
+def test_the_qos_2_jobs_that_a_clean_member_of_a_declared_group_holds_outlast_a_kill(start: Start, strategy: str) -> None:
+    site = start(DECLARED | {"strategy": strategy})
+    crew = site.crew
+    crew.publish(10, qos=2)
+    victim = Client(crew.loop, site.nodes[0], V5, manual_ack=True).connect()
+    granted = victim.subscribe(crew.filter, f"$share/other/{crew.root}/#", qos=2)
+    crew.until(lambda: len(victim.inbox) == 4, "the worker holds its window")
+    site.restart("kill")
+    crew.hire(qos=2)
+    crew.await_done()
+    assert granted == [1, 2]
 
 
 @pytest.mark.parametrize("strategy", ["round-robin", "sticky"])

@@ -332,7 +332,9 @@ impl Shard {
         // a sink's copies have to wait whatever clients may use
         let qos_max = match self.sessions[session].session.kind() {
             SessionKind::Sink => QoS::ExactlyOnce,
-            _ => self.capabilities_of(slot).maximum_qos,
+            _ => {
+                (self.capabilities_of(slot).maximum_qos).min(self.qos_max_in_group(session, filter))
+            }
         };
         let sub = Subscription {
             // [MQTT5-3.2.2-10]

@@ -52,6 +52,8 @@ pub(super) enum Lifetime {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Profile {
     pub(super) lifetime: Lifetime,
+    /// The QoS that the member asks for, and the one that it has to be granted.
+    pub(super) asked_qos: u8,
     pub(super) qos: u8,
     pub(super) receive_maximum: Option<u16>,
     pub(super) work_ms: u64,
@@ -99,12 +101,15 @@ impl Group {
     }
 
     pub(super) fn draw_member(&self, world: &mut World, is_first: bool) -> Profile {
+        let lifetime = match self.storage {
+            Storage::Member if is_first => Lifetime::Lasting,
+            _ => world.pick(self.lifetimes),
+        };
+        let asked_qos = world.pick(self.qos);
         Profile {
-            lifetime: match self.storage {
-                Storage::Member if is_first => Lifetime::Lasting,
-                _ => world.pick(self.lifetimes),
-            },
-            qos: world.pick(self.qos),
+            lifetime,
+            asked_qos,
+            qos: asked_qos.min(self.qos_max(lifetime)),
             receive_maximum: world.pick(&RECEIVE_MAXIMUMS),
             work_ms: world.pick(&WORK_MS),
             keeps_group: is_first && self.storage != Storage::Declared,
@@ -122,9 +127,16 @@ impl Group {
         )
     }
 
-    /// Whether every member subscribes at QoS 2.
+    fn qos_max(&self, lifetime: Lifetime) -> u8 {
+        match (self.storage, lifetime) {
+            (Storage::Declared, Lifetime::Clean) => 1,
+            _ => 2,
+        }
+    }
+
+    /// Whether every member is granted QoS 2.
     pub(super) fn is_exactly_once(&self) -> bool {
-        self.qos == [2]
+        self.qos == [2] && self.lifetimes.iter().all(|each| self.qos_max(*each) == 2)
     }
 
     /// A member that holds fewer jobs than this has room, whatever it has done so far.

@@ -297,7 +297,9 @@ impl Member {
                 }
                 connection.stage = Stage::Working;
                 if !self.is_subscribed {
-                    connection.wire.subscribe(1, &self.filter, self.profile.qos);
+                    connection
+                        .wire
+                        .subscribe(1, &self.filter, self.profile.asked_qos);
                     connection.stage = Stage::Subscribing;
                 }
             }
@@ -306,7 +308,10 @@ impl Member {
                 reason,
                 ..
             } => {
-                ensure!(reason < 0x80, "served: w{number} gets SUBACK {reason:#04x}");
+                ensure!(
+                    reason == self.profile.qos,
+                    "served: w{number} gets SUBACK {reason:#04x}"
+                );
                 (connection.stage, self.is_subscribed) = (Stage::Working, true);
             }
             Packet::Answer { kind: UNSUBACK, .. } => connection.stage = Stage::Finishing,
