@@ -16,6 +16,7 @@ use std::num::NonZeroU16;
 
 use corqtt_codec::packet_type::{PUBACK, PUBREC};
 use corqtt_codec::{Message, Packet, PacketId, QoS, ReasonCode, Version, encode};
+use corqtt_settings::bridges::Rule;
 
 use self::loops::Loops;
 pub(super) use self::verdicts::Blame;
@@ -57,6 +58,8 @@ struct Entry {
     message: Message,
     step: Step,
     dup: bool,
+    /// No rule takes the message, which therefore has its source's topic.
+    lacks_rule: bool,
     closes: u8,
     sent_ms: u64,
 }
@@ -132,16 +135,19 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    pub(super) fn outbound(rate: Rate) -> Self {
+    /// `returning` are the bridge's rules for the other direction.
+    pub(super) fn outbound(rate: Rate, returning: Vec<Rule>) -> Self {
         Self {
             rate,
+            loops: Loops::new(returning),
             ..Self::default()
         }
     }
 
-    pub(super) fn inbound() -> Self {
+    pub(super) fn inbound(returning: Vec<Rule>) -> Self {
         Self {
             trusts_refusals: true,
+            loops: Loops::new(returning),
             ..Self::default()
         }
     }
@@ -155,21 +161,9 @@ impl Flow {
         message: Result<Message, Skip>,
         now_ms: u64,
     ) {
-        let ack = id.map(|_| {
-            if qos == QoS::ExactlyOnce {
-                PUBREC
-            } else {
-                PUBACK
-            }
-        });
+        let ack = id.map(|_| ack_for(qos));
         let id = id.unwrap_or(PacketId(NonZeroU16::MAX));
-        // MQTT 3 brokers may repeat a message on the same connection, and its PUBREL must not overtake the copy
-        if dup
-            && ack == Some(PUBREC)
-            && self
-                .entries()
-                .any(|entry| entry.id == id && entry.ack == ack)
-        {
+        if self.is_repeat(id, ack, dup) {
             return;
         }
         let is_echo = message
@@ -183,9 +177,35 @@ impl Flow {
         }
     }
 
+    /// As [`Self::handle_publish`], for a message whose rule is gone. It becomes a dead letter, unless the target has had it.
+    pub(super) fn handle_orphan(
+        &mut self,
+        qos: QoS,
+        id: PacketId,
+        dup: bool,
+        message: Result<Message, Skip>,
+    ) {
+        let ack = Some(ack_for(qos));
+        if self.is_repeat(id, ack, dup) {
+            return;
+        }
+        self.push(id, ack, dup, message);
+        if let Some(entry) = self.waiting.back_mut() {
+            entry.lacks_rule = true;
+        }
+    }
+
     /// Takes a message of the bridge itself, for which nobody waits.
     pub(super) fn handle_own(&mut self, message: Message) {
         self.push(PacketId(NonZeroU16::MAX), None, false, Ok(message));
+    }
+
+    /// MQTT 3 brokers may repeat a message on the same connection, and its PUBREL must not overtake the copy.
+    fn is_repeat(&self, id: PacketId, ack: Option<u8>, dup: bool) -> bool {
+        dup && ack == Some(PUBREC)
+            && self
+                .entries()
+                .any(|entry| entry.id == id && entry.ack == ack)
     }
 
     fn push(&mut self, id: PacketId, ack: Option<u8>, dup: bool, message: Result<Message, Skip>) {
@@ -207,6 +227,7 @@ impl Flow {
             message,
             step,
             dup,
+            lacks_rule: false,
             closes: 0,
             sent_ms: 0,
         };
@@ -507,6 +528,9 @@ impl Flow {
         if (target.has_seen)(&self.begun[at].message) {
             return self.skip(at, Skip::Loop);
         }
+        if self.begun[at].lacks_rule {
+            return self.set_aside(at, Skip::NoRule, None);
+        }
         if !self.judge_attempt(at, now_ms) {
             return;
         }
@@ -571,6 +595,13 @@ impl Flow {
         self.qos0_count -= usize::from(entry.is_qos0());
         entry.step = Step::Done;
         std::mem::replace(&mut entry.message, Message::placeholder())
+    }
+}
+
+const fn ack_for(qos: QoS) -> u8 {
+    match qos {
+        QoS::ExactlyOnce => PUBREC,
+        _ => PUBACK,
     }
 }
 

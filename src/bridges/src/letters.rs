@@ -8,7 +8,7 @@ use corqtt_codec::namespace::ALL_TENANTS;
 use corqtt_codec::{Message, ReasonCode, TopicName};
 use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent};
 use corqtt_port::kernel::wall_ms;
-use corqtt_settings::bridges::MqttBridgeSettings;
+use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -28,6 +28,36 @@ pub(super) struct Letter {
 pub(super) struct Resend {
     pub(super) message: Message,
     pub(super) reply_to: oneshot::Sender<Result<(), NotResent>>,
+}
+
+/// Gives a letter that had no rule, and so has its source's topic, the topic that the present rules make of that.
+pub(super) fn apply_rules(
+    bridge: Option<&MqttBridgeSettings>,
+    letter: &mut DeadLetter,
+) -> Result<(), NotResent> {
+    let Content::Message {
+        is_outbound, topic, ..
+    } = &mut letter.content
+    else {
+        return Ok(());
+    };
+    if letter.reason != Skip::NoRule.name() {
+        return Ok(());
+    }
+    let is_gone = || NotResent::Unavailable("the settings no longer have this bridge".to_owned());
+    let bridge = bridge.ok_or_else(is_gone)?;
+    let rules = if *is_outbound {
+        &bridge.outbound
+    } else {
+        &bridge.inbound
+    };
+    let parts = TopicName::parse(topic)
+        .ok()
+        .and_then(|topic| Rule::map(rules, topic));
+    let has_no_rule =
+        || NotResent::Refused("no rule of the bridge takes its topic; add one".to_owned());
+    *topic = parts.ok_or_else(has_no_rule)?.concat();
+    Ok(())
 }
 
 /// Stores one batch at a time.
@@ -58,7 +88,12 @@ impl Writer {
             .chain(inbound.into_iter().map(|letter| (letter, false)));
         let letters = letters.map(|(letter, is_outbound)| {
             let (why, message) = (letter.why, letter.message);
-            let tenant = self.tenant_of(&message.topic, is_outbound);
+            // a message without a rule has its source's topic
+            let tenant = match (why, is_outbound) {
+                (Skip::NoRule, true) => self.tenant_of(&message.topic, false),
+                (Skip::NoRule, false) => None,
+                _ => self.tenant_of(&message.topic, is_outbound),
+            };
             let letter = DeadLetter {
                 at_ms,
                 reason: match letter.reason {
@@ -94,15 +129,15 @@ impl Writer {
         })
     }
 
-    /// The tenant of a forwarded topic. `None` also if the rules give that topic to messages from several.
-    fn tenant_of(&self, topic: &str, is_outbound: bool) -> Option<String> {
+    /// The tenant of a topic of either broker. `None` also if the rules give that topic to messages from several.
+    fn tenant_of(&self, topic: &str, is_remote: bool) -> Option<String> {
         let name = |local: &str| {
             let below = local
                 .strip_prefix(ALL_TENANTS)
                 .filter(|_| self.bridge.sees_tenants)?;
             Some(below.split_once('/')?.0.to_owned())
         };
-        if !is_outbound {
+        if !is_remote {
             return name(topic);
         }
         let sources = self

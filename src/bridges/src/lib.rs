@@ -50,7 +50,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_codec::Message;
-use corqtt_events::dead_letters::NotResent;
+use corqtt_events::dead_letters::{DeadLetter, NotResent};
 use corqtt_port::locks::lock;
 use corqtt_shards::{BridgeRequest, Probe, SessionKind};
 use futures_channel::oneshot;
@@ -276,6 +276,20 @@ impl MqttBridges {
         // before 5.0, that is how a remote refuses a message
         let closed = "the remote has closed the connection, or has not answered";
         answer.unwrap_or_else(|| Err(NotResent::Refused(closed.to_owned())))
+    }
+
+    /// Precedes the resending of a dead letter, which may have been set aside before a rule gave it its topic.
+    ///
+    /// # Errors
+    /// There still is no such rule.
+    pub fn apply_rules(&self, source: &str, letter: &mut DeadLetter) -> Result<(), NotResent> {
+        let name = source.strip_prefix("bridge/");
+        let all = self.all();
+        let bridge = all.iter().find_map(|task| match &*task.orders.borrow() {
+            Order::Run(bridge) if Some(&*bridge.name) == name => Some(bridge.clone()),
+            _ => None,
+        });
+        letters::apply_rules(bridge.as_deref(), letter)
     }
 
     /// The settings with which a sink runs.

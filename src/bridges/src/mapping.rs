@@ -35,8 +35,27 @@ impl Mapping {
 
     pub(super) fn apply(&self, publish: &Publish<'_>, now_ms: u64) -> Result<Message, Skip> {
         let topic = publish.topic.ok_or(Skip::InvalidTopic)?;
+        self.convert(publish, self.map(topic)?, now_ms)
+    }
+
+    /// As [`Self::apply`], but the topic stays.
+    pub(super) fn apply_without_rule(
+        &self,
+        publish: &Publish<'_>,
+        now_ms: u64,
+    ) -> Result<Message, Skip> {
+        let topic = publish.topic.ok_or(Skip::InvalidTopic)?;
+        self.convert(publish, ["", topic.as_str()], now_ms)
+    }
+
+    fn convert(
+        &self,
+        publish: &Publish<'_>,
+        parts: [&str; 2],
+        now_ms: u64,
+    ) -> Result<Message, Skip> {
         let properties = publish.properties.forwarded();
-        let parts = self.map(topic, &properties)?;
+        self.check_source(&properties)?;
         Ok(Message {
             topic: parts.into_iter().collect(),
             qos: publish.qos,
@@ -52,7 +71,8 @@ impl Mapping {
 
     /// As [`Self::apply`], for a message that has the time until its expiry in place of that.
     pub(super) fn apply_to_queued(&self, message: Message, now_ms: u64) -> Result<Message, Skip> {
-        let parts = self.map(TopicName::trusted(&message.topic), &message.properties)?;
+        let parts = self.map(TopicName::trusted(&message.topic))?;
+        self.check_source(&message.properties)?;
         Ok(Message {
             topic: parts.into_iter().collect(),
             properties: [&*message.properties, self.via.as_bytes()].concat().into(),
@@ -62,11 +82,14 @@ impl Mapping {
     }
 
     /// The parts of the topic for the other broker.
-    fn map<'a>(&'a self, topic: TopicName<'a>, properties: &[u8]) -> Result<[&'a str; 2], Skip> {
-        let parts = Rule::map(&self.rules, topic).ok_or(Skip::NoRule)?;
+    fn map<'a>(&'a self, topic: TopicName<'a>) -> Result<[&'a str; 2], Skip> {
+        Rule::map(&self.rules, topic).ok_or(Skip::NoRule)
+    }
+
+    fn check_source(&self, properties: &[u8]) -> Result<(), Skip> {
         match &self.source {
             Some(source) if has_passed(properties, source) => Err(Skip::Loop),
-            _ => Ok(parts),
+            _ => Ok(()),
         }
     }
 

@@ -128,12 +128,15 @@ impl<'a> Relay<'a> {
         let mut relay = Self {
             outbound: Direction {
                 mapping: Mapping::new(settings.outbound.clone()),
-                flow: Flow::outbound(Rate::new(settings.messages_per_sec, settings.bytes_per_sec)),
+                flow: Flow::outbound(
+                    Rate::new(settings.messages_per_sec, settings.bytes_per_sec),
+                    settings.inbound.clone(),
+                ),
                 releases: releases::Outbound::default(),
             },
             inbound: Direction {
                 mapping: Mapping::new(settings.inbound.clone()),
-                flow: Flow::inbound(),
+                flow: Flow::inbound(settings.outbound.clone()),
                 releases: releases::Inbound::new(session.unreleased),
             },
             subscriptions: Subscriptions::new(&settings, identity, session.subscriptions),

@@ -425,6 +425,11 @@ impl Status {
                     _ => {}
                 }
             }
+            if counts.set_aside[Skip::NoRule as usize] > 0 {
+                self.warn(format!(
+                    "skipped on the way {direction}, and kept as a dead letter: no rule takes a message that was queued; restore its rule and resend it, or delete it"
+                ));
+            }
             if counts.postponed > 0 {
                 self.warn(no_room(receiver));
             }

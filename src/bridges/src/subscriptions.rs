@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 
 use corqtt_codec::{
-    Packet, PacketId, QoS, RetainHandling, Subscribe, SubscribeFiltersBuf, SubscribeOptions,
-    TopicFilter, Unsubscribe, UnsubscribeFiltersBuf, UserProperties, Version, encode,
+    FilterSet, Packet, PacketId, QoS, RetainHandling, Subscribe, SubscribeFiltersBuf,
+    SubscribeOptions, TopicFilter, TopicName, Unsubscribe, UnsubscribeFiltersBuf, UserProperties,
+    Version, encode,
 };
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use corqtt_shards::RECORD_PREFIX;
@@ -96,6 +97,8 @@ pub(super) struct Subscriptions {
     /// The start of the records of each address.
     prefixes: Vec<String>,
     records: BTreeMap<String, QoS>,
+    /// The remote's filters when the local session was opened.
+    earlier: FilterSet,
     prefers_v5: bool,
     owes_retained: bool,
     differences: BTreeMap<String, QoS>,
@@ -147,8 +150,12 @@ impl Subscriptions {
                 crc32fast::hash(format!("{endpoint} {}", settings.client_id).as_bytes())
             )
         });
+        let earlier = records
+            .keys()
+            .filter_map(|record| Some(TopicFilter::parse(recorded_filter(record)?).ok()?.filter()));
         Self {
             prefixes: prefixes.collect(),
+            earlier: FilterSet::new(earlier),
             records,
             prefers_v5,
             owes_retained,
@@ -203,6 +210,11 @@ impl Subscriptions {
             self.records.remove(&filter);
             self.local_changes.push(Change::new(filter, None));
         }
+    }
+
+    /// Whether the remote may have queued a message with this topic for a rule that the bridge had.
+    pub(super) fn was_subscribed(&self, topic: TopicName<'_>) -> bool {
+        self.earlier.matches(topic)
     }
 
     pub(super) const fn prefers_v5(&self) -> bool {

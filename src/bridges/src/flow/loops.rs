@@ -4,12 +4,16 @@
 //! A publisher may repeat a message too. So a message that keeps coming is tested: the flow holds back, and then sends. Only
 //! in a loop do the copies stop with the one and return with the other, eight times over. The source gets no acknowledgement
 //! meanwhile, since the room that it makes in the source's window would bring a new copy as well.
+//!
+//! A client that repeats a request as soon as it has the answer would pass that test. So a bridge with rules for both directions
+//! tests only the topics that it would carry back itself. With one direction, the way back can only be another bridge.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use corqtt_codec::Message;
+use corqtt_codec::{Message, TopicName};
 use corqtt_platform::backoff::Backoff;
+use corqtt_settings::bridges::Rule;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const SLOTS: usize = 256;
@@ -33,6 +37,8 @@ const REMEMBERED_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Loops {
+    /// The bridge's rules for the other direction.
+    returning: Vec<Rule>,
     /// A sample of the recent messages, by their hashes.
     slots: Vec<Slot>,
     test: Option<Test>,
@@ -80,6 +86,13 @@ struct Damped {
 }
 
 impl Loops {
+    pub(super) fn new(returning: Vec<Rule>) -> Self {
+        Self {
+            returning,
+            ..Self::default()
+        }
+    }
+
     /// Notes a message from the source.
     pub(super) fn is_echo(&mut self, message: &Message, now_ms: u64) -> bool {
         let hash = xxh3_64_with_seed(&message.payload, xxh3_64(message.topic.as_bytes()));
@@ -103,7 +116,7 @@ impl Loops {
             return is_echo;
         }
         match &mut self.test {
-            None => self.count(hash, now_ms),
+            None => self.count(hash, &message.topic, now_ms),
             Some(test) if test.hash != hash => {}
             Some(test) if test.is_holding => {
                 test.copies += 1;
@@ -155,7 +168,7 @@ impl Loops {
         self.found.take()
     }
 
-    fn count(&mut self, hash: u64, now_ms: u64) {
+    fn count(&mut self, hash: u64, topic: &str, now_ms: u64) {
         self.slots.resize(SLOTS, Slot::default());
         let slot = &mut self.slots[hash as usize % SLOTS];
         let gap_ms = now_ms - slot.seen_ms;
@@ -168,7 +181,7 @@ impl Loops {
             };
         } else if slot.hash == hash && now_ms >= self.next_test_ms {
             (slot.seen_ms, slot.streak) = (now_ms, (slot.streak + 1) % STREAK);
-            if slot.streak == 0 {
+            if slot.streak == 0 && may_loop(&self.returning, topic) {
                 let wait_ms = WAIT_MIN_MS.max(4 * (now_ms - slot.began_ms) / u64::from(STREAK - 1));
                 let test = Test {
                     hash,
@@ -184,6 +197,12 @@ impl Loops {
         self.next_test_ms = now_ms + BETWEEN_TESTS.pause(self.failed_tests).as_millis() as u64;
         (self.test, self.failed_tests) = (None, self.failed_tests.saturating_add(1));
     }
+}
+
+/// `topic` is the name at the flow's target.
+fn may_loop(returning: &[Rule], topic: &str) -> bool {
+    returning.is_empty()
+        || TopicName::parse(topic).is_ok_and(|topic| Rule::map(returning, topic).is_some())
 }
 
 fn first_level(message: &Message) -> &str {

@@ -305,7 +305,7 @@ fn a_run_of_refused_contents_does_not_hold_up_its_topic() {
 #[test]
 fn settings_that_are_corrected_amid_a_slow_pass_cost_no_message() {
     for corrected_ms in (100..6000).step_by(130) {
-        let (mut flow, mut accepted) = (Flow::outbound(Rate::new(Some(100), None)), 0);
+        let (mut flow, mut accepted) = (Flow::outbound(Rate::new(Some(100), None), Vec::new()), 0);
         for number in 0..300 {
             publish(&mut flow, &format!("t/{number}"), b"", 0);
         }

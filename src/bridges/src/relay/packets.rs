@@ -57,12 +57,11 @@ impl Relay<'_> {
                         }
                     }
                     // the shard marks a retained QoS 0 message that it has queued
-                    if publish.properties.has_subscription_ids()
-                        && let Ok(message) = &mut message
-                    {
+                    let is_qos0 = publish.properties.has_subscription_ids();
+                    if is_qos0 && let Ok(message) = &mut message {
                         message.qos = QoS::AtMostOnce;
                     }
-                    outbound.handle_publish(&publish, message, now_ms);
+                    outbound.handle_publish(&publish, message, || !is_qos0, now_ms);
                 }
                 Incoming::TooLarge(qos, id) => outbound.handle_too_large(qos, id, now_ms),
                 Incoming::Ack(PUBREL, id, _) => outbound.releases.handle_pubrel(id),
@@ -176,7 +175,12 @@ impl Relay<'_> {
                             unmark(message, &self.broker_id);
                         }
                     }
-                    inbound.handle_publish(&publish, message, now_ms);
+                    // a subscription that others have left in the session would fill the dead letters
+                    let was_wanted = || {
+                        (publish.topic)
+                            .is_some_and(|topic| self.subscriptions.was_subscribed(topic))
+                    };
+                    inbound.handle_publish(&publish, message, was_wanted, now_ms);
                 }
                 Incoming::TooLarge(_, Some(_)) if remote.has_gap => {}
                 Incoming::TooLarge(qos, id) => inbound.handle_too_large(qos, id, now_ms),
@@ -234,14 +238,22 @@ impl Relay<'_> {
 }
 
 impl<R> Direction<R> {
+    /// `is_owed`: whether the message has to be kept if no rule takes it any more.
     fn handle_publish(
         &mut self,
         publish: &Publish<'_>,
         message: Result<Message, Skip>,
+        is_owed: impl FnOnce() -> bool,
         now_ms: u64,
     ) {
         let (qos, id, dup) = (publish.qos, publish.packet_id, publish.dup);
-        self.flow.handle_publish(qos, id, dup, message, now_ms);
+        match id {
+            Some(id) if matches!(message, Err(Skip::NoRule)) && is_owed() => {
+                let message = self.mapping.apply_without_rule(publish, now_ms);
+                self.flow.handle_orphan(qos, id, dup, message);
+            }
+            _ => self.flow.handle_publish(qos, id, dup, message, now_ms),
+        }
     }
 
     fn handle_too_large(&mut self, qos: QoS, id: Option<PacketId>, now_ms: u64) {

@@ -261,7 +261,10 @@ pub(crate) fn decode(letter: &str) -> Result<DeadLetter, String> {
 }
 
 async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), NotResent> {
-    let letter = decode(letter).map_err(NotResent::Refused)?;
+    let mut letter = decode(letter).map_err(NotResent::Refused)?;
+    if let Some(bridges) = &sources.mqtt_bridges {
+        bridges.apply_rules(source, &mut letter)?;
+    }
     let name = source.split_once('/').map_or(&**source, |(_, name)| name);
     match letter.content {
         Content::Record { .. } => {
