@@ -826,7 +826,7 @@ fn a_node_that_lost_its_raft_directory_is_told_the_way_back() {
     let state = nodes[2].state();
     state.wait_for(|reported| reported.out.is_some());
     let out = state.reported.lock().expect("no panic").out.clone();
-    let way = "DELETE /api/v1/node/three?force=true";
+    let way = "start it with --replace-dead";
     assert!(out.as_ref().is_some_and(|out| out.contains(way)), "{out:?}");
     nodes[2].stop();
     let is_lost = |member: &MemberStatus| member.row.name == "three" && member.row.is_dead;

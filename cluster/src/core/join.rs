@@ -80,7 +80,7 @@ impl Announcer {
                     Answer::Refused(Refusal::NameTaken(_)) => {
                         let name = &shared.settings.name;
                         return Err(format!(
-                            "another member is named {name}; if that was this node before it lost its raft directory, wait until another node's /cluster/ms shows it dead, send that other one DELETE /api/v1/node/{name}?force=true, and start this one again; otherwise give it another --node-name"
+                            "another member is named {name}; if that was this node before it lost its raft directory, start it with --replace-dead; otherwise give it another --node-name"
                         ).into());
                     }
                     Answer::Refused(Refusal::Full) => {
