@@ -347,7 +347,7 @@ causes! {
         "have the client publish to $delayed/SECONDS/TOPIC, with fewer than 42949670 whole seconds, or a Unix time in seconds";
     DelayedFull "delayed-full", Publishes, Once,
         "there is no room for another delayed message in a quarter of queued-bytes, a tenant's share of that, the store or the tenant's queued_bytes",
-        "raise that limit, or cancel messages with corqtt ctl delayed --cancel";
+        "raise that limit, or cancel messages with DELETE /api/v1/delayed";
     DelayedNeedsUpgrade "delayed-needs-upgrade", Publishes, Once,
         "the cluster takes delayed messages only once no member runs release 0.6.0",
         "finish the upgrade; corqtt ctl nodes shows each node's release";
