@@ -7,11 +7,14 @@ import subprocess
 
 import pytest
 
+from api.routes import eventually
 from harness import DEADLINE, V5, V311, unique
 from harness.broker import binary
 from harness.redis import Redis, store_flags
 from harness.transport import LOOPBACK
 from harness.wire import PUBACK, PUBLISH, SUBACK, opened, persistent, publish, subscribe
+
+PENDING = ("corqtt_connections", "corqtt_store_backlog_operations")
 
 
 @pytest.fixture
@@ -147,6 +150,8 @@ def test_a_second_broker_of_the_same_name_takes_over(redis, spawn, broker):
     """The first may be one that was taken for dead: it changes nothing any more, says so, and ends."""
     topic = unique("t/")
     name = sleeper(broker, topic)
+    # the commit of the client's leaving would end the first broker before the publisher does
+    eventually(lambda: [broker.metric(each) for each in PENDING], lambda counts: not any(counts), "all is committed")
     second = spawn(shards=1, arguments=store_flags("redis", None, redis))
     publisher, _ = opened(broker)
     publisher.send(publish(V5, topic, b"late", qos=1, pid=1))
