@@ -31,7 +31,8 @@ def put(site, text):
 def test_a_change_keeps_the_lines_of_all_other_users(site, operator, tmp_path):
     assert passwd(site.file, "u3", password="new").returncode == 0
     ctl_of(site, operator, tmp_path).run("users", "delete", "u5", "--yes")
-    changed = TEXT.replace("u3:\n    password: u3 # old\n    roles: [pump]", '"u3":\n    password: "new"\n    roles: ["pump"]')
+    entry = '# old\n  "u3":\n    password: "new"\n    roles: ["pump"]'
+    changed = TEXT.replace("u3:\n    password: u3 # old\n    roles: [pump]", entry)
     assert site.file.read_text() == changed.replace("  u5:\n    password: u5 # old\n    roles: [pump]\n", "")
     logins = [("u3", "new"), login("u4"), login("u3"), login("u5")]
     assert [site.login(each) for each in logins] == [ACCEPTED, ACCEPTED, BAD_LOGIN, BAD_LOGIN]

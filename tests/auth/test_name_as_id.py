@@ -138,7 +138,7 @@ def test_a_session_under_the_replaced_id_is_named_and_keeps_its_messages(tenant_
         site.reload()
 
     device = site.connect(login("ann"), "firmware", clean=False)
-    device.subscribe("cmd", 1)
+    device.subscribe("cmd", qos=1)
     switch(True)
     device.await_closed()
     other = site.connect(login("bob"), "firmware", clean=False)
@@ -160,7 +160,8 @@ def test_a_session_that_is_left_behind_on_another_node_is_named_until_it_ends(tm
         _device, connack = admitted(second.endpoints[1], V5, "firmware", username="ann")
         assert not connack.resumed
         api = Api(third)
-        assert left_behind(api, "ann", "firmware") == (["firmware"], ["ann", "firmware"])
+        named = (["firmware"], ["ann", "firmware"])
+        eventually(lambda: left_behind(api, "ann", "firmware") == named, "the third node knows that the first client has left")
         api.delete("/api/v1/client/session", id="firmware")
         eventually(lambda: left_behind(api, "ann") == ([], []), "the note has gone")
 
