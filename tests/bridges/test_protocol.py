@@ -9,7 +9,7 @@ from bridges.brokers import bridge, report, rule
 from bridges.operator import await_problem
 from bridges.test_wire import accept, short_packet
 from bridges.testbed import until
-from harness import V5, V311, wire
+from harness import V5, V311
 from harness.wire import PUBLISH
 
 V5_LEVEL, BRIDGE_LEVEL = 5, 0x84
@@ -48,14 +48,13 @@ def test_what_the_remote_forbids_waits_until_it_is_allowed(bed):
 
 
 @pytest.mark.parametrize(
-    "refusals",
-    [[b"\x20\2\0\1"], [b"\x20\3\0\x84\0"], [b"\x20\2\0\2"], [b"", b""]],
-    ids=["return-code-1", "reason-0x84", "other-return-code", "close"],
+    "refusal",
+    [b"\x20\2\0\1", b"\x20\3\0\x84\0", b"\x20\2\0\2"],
+    ids=["return-code-1", "reason-0x84", "other-return-code"],
 )
-def test_a_remote_that_lacks_mqtt_5_gets_3_1_1_at_once(bed, server, refusals):
+def test_a_remote_that_lacks_mqtt_5_gets_3_1_1_at_once(bed, server, refusal):
     site = bed.broker(bridges=[unversioned(server.getsockname()[1], rule("a", "both"), notifications=False)])
-    for refusal in refusals:
-        answer(server, refusal)
+    answer(server, refusal)
     remote = accept(server, filters=["a"])
     assert report(site)["failures"] == 0
     bed.client(site).publish("a", b"arrives", qos=1)
@@ -63,9 +62,9 @@ def test_a_remote_that_lacks_mqtt_5_gets_3_1_1_at_once(bed, server, refusals):
     remote.close()
 
 
-def test_a_remote_that_has_spoken_mqtt_5_is_not_asked_for_less_because_it_closes(bed, server):
+def test_a_remote_is_not_asked_for_less_because_it_closes(bed, server):
     bed.broker(bridges=[unversioned(server.getsockname()[1], rule("a"), notifications=False, via=False)])
-    for packet in (wire.packet(wire.CONNACK, 0, b"\0\0\0"), b"", b"\x20\2\0\1"):
+    for packet in (b"", b"", b"\x20\2\0\1"):
         answer(server, packet)
     answer(server, b"", BRIDGE_LEVEL)
 

@@ -81,7 +81,7 @@ impl Dialer {
         }
         let mut pass = Pass::default();
         for (index, endpoint) in self.settings.endpoints.iter().enumerate() {
-            match self.dial(index, &versions, &mut pass.is_in_doubt).await {
+            match self.dial(index, versions, &mut pass.is_in_doubt).await {
                 Ok(dialed) => {
                     pass.dialed = Some(dialed);
                     break;
@@ -100,7 +100,7 @@ impl Dialer {
     async fn dial(
         &self,
         endpoint: usize,
-        versions: &Versions,
+        versions: Versions,
         is_in_doubt: &mut bool,
     ) -> anyhow::Result<Dialed> {
         let settings = self.settings.clone();
@@ -147,7 +147,7 @@ impl Dialer {
                     });
                 }
                 Err(Failure::Refused(reason, text)) => (reason, text),
-                Err(Failure::NoMqtt) if versions.falls_back_unanswered(version, endpoint) => {
+                Err(Failure::NoMqtt) if versions.falls_back(version) => {
                     connect = fallback();
                     continue;
                 }
@@ -164,10 +164,6 @@ impl Dialer {
                         bail!("closed without CONNACK; if this lasts, see the remote's log");
                     }
                     if has_closed && std::mem::take(&mut has_via) {
-                        continue;
-                    }
-                    if has_closed && versions.falls_back_unanswered(version, endpoint) {
-                        connect = fallback();
                         continue;
                     }
                     return Err(no_connack(&error, &settings.endpoints[endpoint]));
@@ -385,7 +381,7 @@ fn no_connack(error: &io::Error, endpoint: &Endpoint) -> anyhow::Error {
             anyhow!("CONNECT got no answer; check the network, and the port in address")
         }
         _ => anyhow!(
-            "closed without CONNACK; check {suspect}; cloud services may need try-private: false and notifications: false"
+            "closed without CONNACK; check {suspect}; cloud services may need try-private: false and notifications: false, and old brokers protocol: 3.1.1"
         ),
     }
 }

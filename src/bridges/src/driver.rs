@@ -179,8 +179,6 @@ impl<'a> Driver<'a> {
             return Ok(());
         };
         self.relay.status.clear_notices();
-        self.versions
-            .note_connection(dialed.endpoint, dialed.accepted.limits.version);
         if dialed.endpoint == 0 {
             (self.dialing, self.return_interval) = (pending().boxed(), RETURN_MIN);
         } else {
@@ -240,7 +238,7 @@ impl<'a> Driver<'a> {
     }
 
     fn dial_after(&mut self, pause: Duration) {
-        let (dialer, versions) = (self.dialer.clone(), self.versions.clone());
+        let (dialer, versions) = (self.dialer.clone(), self.versions);
         self.dials_at = Instant::now() + pause;
         self.dialing = Box::pin(async move {
             sleep(pause).await;
