@@ -33,14 +33,16 @@ def test_a_backup_has_the_totals(folder, spawn, tmp_path):
 
 
 @each_release(counters.ARCHIVE, *WITH_QUEUE_ALLOWANCES)
-def test_a_queue_that_had_moved_is_whole_and_has_room_under_a_lower_limit(folder, spawn, tmp_path):
+def test_a_queue_that_had_moved_is_whole_under_a_lower_limit(release, folder, spawn, tmp_path):
     rows = map(json.loads, (folder / "dump").read_text().splitlines())
     (allowance,) = (int(row["value"], 16) for row in rows if row.get("about") == "queue-allowance")
     assert allowance >= sum(map(len, counters.MOVED))
     flags = store_flags("redb", tmp_path / "store")
     corqtt("store", "load", folder / "dump", *flags)
     broker = spawn(arguments=flags, listeners=listeners(), conf=f"mqtt: {{limits: {{queued-bytes: {allowance // 2}}}}}")
-    (publisher, _), more = opened(broker), [b"%04000d" % number for number in (50, 51)]
+    # a move adds no room, so a queue with an allowance of its own is full at `queued-bytes`
+    numbers = () if release in WITH_QUEUE_ALLOWANCES else (50, 51)
+    (publisher, _), more = opened(broker), [b"%04000d" % number for number in numbers]
     for payload in more:
         assert publisher.publish("moved", payload, qos=1).reason == 0
     await_fact(lambda: has_only(broker, len(counters.MOVED) + len(more)), "the store has all messages")
