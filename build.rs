@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Finds the commit for `--version` where the sources cannot change: in a packaged crate, and under `cargo install --git`.
+//! Gives the binary a build id. Finds the commit for `--version` where the sources cannot change: in a packaged crate, and
+//! under `cargo install --git`.
 //!
 //! A working tree gets no commit, because each new one would rebuild the crate. There, `CORQTT_BUILD_COMMIT` names it.
 
@@ -11,6 +12,8 @@ const VARIABLE: &str = "CORQTT_BUILD_COMMIT";
 const DIGITS: usize = 12;
 
 fn main() {
+    // debuggers find the file of symbols by this id, which not every C compiler asks its linker for
+    println!("cargo::rustc-link-arg-bins=-Wl,--build-id");
     println!("cargo::rerun-if-env-changed={VARIABLE}");
     if env::var_os(VARIABLE).is_none()
         && let Some(hash) = of_packaged_crate().or_else(of_cargo_checkout)
