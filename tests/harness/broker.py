@@ -68,6 +68,12 @@ class Broker:
         named = ",".join(f'{label}="{value}"' for label, value in labels.items()) or "[^}]*"
         return sum(int(value) for value in re.findall(rf"^{name}(?:{{{named}}})? (\d+)$", text, re.M))
 
+    def await_commits(self):
+        """Waits until the store has all operations, also those for which no client waits."""
+        deadline = Deadline("all is committed")
+        while self.metric("corqtt_store_backlog_operations"):
+            deadline.pause()
+
     def log_tail(self, count=60):
         return "".join(list(self.lines)[-count:])
 

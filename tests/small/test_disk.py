@@ -132,7 +132,7 @@ def test_what_waits_for_a_failed_disk_is_neither_acknowledged_nor_sent_until_it_
         (reader, _), (exact, _), (waiting, _) = admitted(broker, V5, "reader"), opened(broker), opened(broker)
         reader.subscribe("exact", 2)
         # a subscription is written again once its retained messages are sent, and that write must not be the first to fail
-        eventually(lambda: broker.metric("corqtt_store_backlog_operations"), lambda count: count == 0, "all is committed")
+        broker.await_commits()
         with immutable(disk / "store"):
             exact.send(publish(V5, "exact", b"once", qos=2, pid=1))
             # the reader's shard must have that message first, since it refuses it once the next one's write has failed

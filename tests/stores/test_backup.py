@@ -259,6 +259,7 @@ def test_no_broker_starts_on_a_restore_that_was_killed(start, store, spawn, oper
 def test_only_the_session_of_a_connected_client_does_not_age_in_a_backup(start, operator):
     broker, seconds = start(), 5
     offline = sleeper(broker, "news", **persistent(V5, seconds))
+    broker.await_commits()
     with contextlib.closing(admitted(broker, V5, "online", **persistent(V5, seconds))[0]):
         backup = operator.back_up(broker)
     with contextlib.closing(World(broker, V5)) as world:

@@ -191,6 +191,7 @@ def test_queues_above_a_lowered_limit_lose_only_what_new_messages_add(store):
     producer = Producer(broker)
     producer.fill("old", range(count, count + 100), sizes=[size])
     await_fact(lambda: dropped(broker) >= 100, "the new messages have displaced old ones")
+    await_fact(lambda: broker.metric("corqtt_store_queued_bytes") <= broker.metric("corqtt_store_queued_max_bytes"), "trimmed")
     old.resume(broker).take(500).leave()
     lost = dropped(broker)
     assert lost < 110

@@ -14,8 +14,6 @@ from harness.redis import Redis, store_flags
 from harness.transport import LOOPBACK
 from harness.wire import PUBACK, PUBLISH, SUBACK, opened, persistent, publish, subscribe
 
-PENDING = ("corqtt_connections", "corqtt_store_backlog_operations")
-
 
 @pytest.fixture
 def redis():
@@ -151,7 +149,8 @@ def test_a_second_broker_of_the_same_name_takes_over(redis, spawn, broker):
     topic = unique("t/")
     name = sleeper(broker, topic)
     # the commit of the client's leaving would end the first broker before the publisher does
-    eventually(lambda: [broker.metric(each) for each in PENDING], lambda counts: not any(counts), "all is committed")
+    eventually(lambda: broker.metric("corqtt_connections"), lambda count: count == 0, "the client has left")
+    broker.await_commits()
     second = spawn(shards=1, arguments=store_flags("redis", None, redis))
     publisher, _ = opened(broker)
     publisher.send(publish(V5, topic, b"late", qos=1, pid=1))
