@@ -193,8 +193,9 @@ def test_queues_above_a_lowered_limit_lose_only_what_new_messages_add(store):
     await_fact(lambda: dropped(broker) >= 100, "the new messages have displaced old ones")
     await_fact(lambda: broker.metric("corqtt_store_queued_bytes") <= broker.metric("corqtt_store_queued_max_bytes"), "trimmed")
     old.resume(broker).take(500).leave()
-    lost = dropped(broker)
+    lost = old.distinct[0]
     assert lost < 110
+    await_fact(lambda: dropped(broker) == lost, "each lost message is counted")
     live.resume(broker)
     for number in range(300):
         producer.fill("live", [number], sizes=[size])
