@@ -9,9 +9,7 @@ set -euo pipefail
 
 # Name | Python module, or shell script below bench/ | needs, which `provide` explains | summary
 readonly RUNS="\
-access           | features/access.sh   | release                | the cost of access rules for messages and idle clients; logins at Redis
-api-flood        | features.api_flood   | release files          | how soon a flooder tops the list of a cluster's clients
-api-scale        | features.api_scale   | release files          | the HTTP API's listings at a million subscriptions
+access           | features/access.sh   | release                | the memory of idle clients with access rules; logins at Redis
 backlog          | backlog              | release files patience | backlogs far larger than memory-max, each figure beside its goal
 bridges          | features.bridges     | release                | MQTT bridges: CPU time, a long distance, an outage, failover
 builds           | builds               |                        | the CPU time of fresh builds: the small form against the whole broker
@@ -22,7 +20,6 @@ cluster handover | cluster.handover     | release files          | sessions with
 cluster history  | clusters.history     | release-broker files patience | memory and disk at rest, after many clients and topics have come and gone
 cluster keeping  | cluster.keeping      | release files          | messages lost, doubled or reordered by each fault (needs root)
 cluster overload | clusters.overload    | release files          | a paused node, a burst, a broadcast, a stalled disk
-cluster pruning  | clusters.pruning     | release-broker files patience | the time to prune retained messages and sessions, beside other clients
 cluster replicas | clusters.replicas    | release files          | the cost of copies, a slow or full follower, a new copy (needs root)
 cluster sizing   | clusters.sizing      | release files          | the cost of a client and a filter, and what ten million clients need
 cluster speed    | clusters.speed       | release files          | the cost of shards, a cluster and a store, for one binary or several
@@ -30,7 +27,6 @@ cluster storm    | clusters.storm       | release files          | reconnect sto
 crash            | crash.crash          | ci-broker              | kills the broker under load and counts acknowledged losses
 crates           | crates.sh            |                        | the codec and the topic tables alone, with cargo bench
 delayed          | features.delayed     | release-broker patience | the memory of a million delayed messages, and how late they come on three nodes
-durable          | single/durable.sh    | release                | throughput and latency with each store
 events           | features.events      | release files memory   | webhook rates, a storm with presence topics, the cost of a CONNECT
 hostile          | single.hostile       | release files          | hostile input and overload at full size, beside a probe
 instructions     | single.instructions  | release                | instructions per message of several builds or settings, by callgrind
@@ -38,7 +34,6 @@ kafka            | features.kafka       | release kafka memory   | the Kafka bri
 login-storm      | features.login_storm | release files          | fleets that log in at once, and a right login beside wrong ones
 one-core         | single/one-core.sh   | release                | CPU time, latency and memory of one shard, beside mosquitto and a relay
 quic             | single/quic.sh       | release                | CPU time per message and memory per connection, over QUIC and TLS
-restart          | single.restart       | release-broker         | start time with a million queued and a million retained messages
 sinks            | features.sinks       | release-broker patience | a sink's backlog beside a bare COPY, bad payloads, a long outage
 small            | single.small         | release-broker files   | a home's load in 64 MiB and 64 MB, and a day's writes to flash (needs root)
 soak             | soak                 | ci-broker previous kafka | all features at once, under a seeded schedule of faults (needs root)

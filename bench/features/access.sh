@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# What access control costs, beside the same broker without it: scripts/measure.sh access [messages] [idle] [logins]
+# What access control costs, beside the same broker without it: scripts/measure.sh access [idle] [logins]
 #
-#   messages  CPU per message with ten rules per client
-#   idle      memory per idle connection; with `redis` every client is a user of its own, and has a cache entry
-#   logins    logins per second against Redis with SHA-256; every client is a user of its own, so none is cached
+#   idle    memory per idle connection; with `redis` every client is a user of its own, and has a cache entry
+#   logins  logins per second against Redis with SHA-256; every client is a user of its own, so none is cached
 #
 # Needs redis-server.
 
@@ -53,13 +52,9 @@ open="$CORQTT_BIN --storage-way=memory --level=warn --http=off --ws=off --tcp=12
 file="$open --auth-way=1 --auth-ds=file --auth-path=$dir"
 from_redis="$open --auth-way=1 --auth-ds=redis --auth-path=$dir/redis.yml"
 
-[ $# -gt 0 ] || set -- messages idle logins
+[ $# -gt 0 ] || set -- idle logins
 for part in "$@"; do
   case $part in
-    messages)
-      "$CORQTT_BENCH" compare p2p fan-out --qos=0 --rounds="$ROUNDS" --warmup=0.5 --duration=1.5 --user=bench --password=secret \
-        --spawn="open=$open" --spawn="rules=$file/rules.yml"
-      ;;
     idle)
       idle=("$CORQTT_BENCH" idle --connections="$USERS" --watch=1 --password=secret --spawn="open=$open")
       "${idle[@]}" --user=bench --spawn="rules=$file/rules.yml"
@@ -70,7 +65,7 @@ for part in "$@"; do
         --spawn="open=$open" --spawn="redis=$from_redis"
       ;;
     *)
-      echo "there is no part $part; there are: messages idle logins" >&2
+      echo "there is no part $part; there are: idle logins" >&2
       exit 2
       ;;
   esac

@@ -24,10 +24,6 @@ from callgrind import add_dashboard_user, counting, instructions_during
 
 LOADS = ["p2p --qos=0", "p2p --qos=1", "fan-out --qos=0"]
 START_SECONDS = 60
-# Applies to every publish and every delivery of the loads.
-REWRITE = {"client": "bench/+run/+publisher", "broker": "fleet/+publisher/+run"}
-USERS = {"password-hash": 0, "users": {"sensor-0001": {"password": "bench"}}, "acl": {"#": "readwrite"}}
-LOGIN = ["--user=sensor-0001", "--password=bench"]
 
 
 def free_port() -> int:
@@ -53,20 +49,11 @@ def await_ready(broker: subprocess.Popen, http: int) -> None:
     sys.exit(f"the broker did not start: {shlex.join(broker.args)}")
 
 
-def settings(name: str, tcp: int, directory: str, arguments: argparse.Namespace) -> dict:
+def settings(name: str, tcp: int, arguments: argparse.Namespace) -> dict:
     listener: dict = {"address": f"127.0.0.1:{tcp}"}
-    found: dict = {"mqtt": {"listeners": [listener]}}
     if name == arguments.in_tenant:
         listener["tenant"] = "acme"
-    if name == arguments.rewriting:
-        listener["rewrite"] = [REWRITE]
-    if name == arguments.naming:
-        found["mqtt"]["publisher-names"] = ["bench/#"]
-    if arguments.login:
-        users = Path(directory, "users.yml")
-        users.write_text(json.dumps(USERS))
-        found["auth"] = {"way": "username", "datasource": "file", "conf-path": str(users)}
-    return found
+    return {"mqtt": {"listeners": [listener]}}
 
 
 def measure(name: str, command: str, load: str, bench: str, arguments: argparse.Namespace) -> float:
@@ -75,7 +62,7 @@ def measure(name: str, command: str, load: str, bench: str, arguments: argparse.
     flags = ["--shards=1", "--runtime=epoll", f"--storage-way={arguments.storage_way}", "--level=error", "--ws=off"]
     with tempfile.TemporaryDirectory() as directory:
         conf = Path(directory, "corqtt.yml")
-        conf.write_text(json.dumps(settings(name, tcp, directory, arguments)))
+        conf.write_text(json.dumps(settings(name, tcp, arguments)))
         add_dashboard_user(shlex.split(command)[0], Path(directory, "store/dashboard/users.json"))
         flags += [f"--conf={conf}", f"--http=127.0.0.1:{http}", f"--storage-path={directory}/store"]
         counts = Path(directory, "callgrind.out")
@@ -85,7 +72,7 @@ def measure(name: str, command: str, load: str, bench: str, arguments: argparse.
                 if name == arguments.in_tenant:
                     fetch(http, "/api/v1/tenants/acme", "PUT")
                 run = [f"--target=broker=127.0.0.1:{tcp}", "--warmup=0", f"--duration={arguments.seconds}", "--stall=60"]
-                words = [bench, *shlex.split(load), *run, *(LOGIN if arguments.login else [])]
+                words = [bench, *shlex.split(load), *run]
                 instructions = instructions_during(
                     lambda: subprocess.run(words, check=True, stdout=subprocess.DEVNULL), broker.pid, counts
                 )
@@ -104,9 +91,6 @@ def main() -> None:
     parser.add_argument("brokers", nargs="+", metavar="NAME=COMMAND")
     parser.add_argument("--load", action="append", help=f"a command of corqtt-bench, repeatable; default: {LOADS}")
     parser.add_argument("--in-tenant", metavar="NAME", help="the clients of this broker are in a tenant")
-    parser.add_argument("--naming", metavar="NAME", help="this broker names the publisher in every message")
-    parser.add_argument("--rewriting", metavar="NAME", help="this broker rewrites every publish and every delivery")
-    parser.add_argument("--login", action="store_true", help="the clients of all brokers log in, and have a rule")
     parser.add_argument("--seconds", type=float, default=3, help="of each load")
     parser.add_argument("--storage-way", choices=("memory", "fjall", "redb"), default="memory")
     arguments = parser.parse_args()

@@ -8,7 +8,6 @@
 #   scripts/measure.sh one-core --quick          runs of a second, three rounds
 #   scripts/measure.sh one-core p2p-qos0 idle    only these lines (`corqtt-bench suite --list` names them)
 #   scripts/measure.sh one-core two-shards       only two shards against one
-#   scripts/measure.sh one-core filters          only a million filters: memory, and time of a match
 #   scripts/measure.sh one-core tls-storm        only a probe beside TLS clients that come at half of the rate that there can be
 #   scripts/measure.sh one-core --json=FILE      other flags of `corqtt-bench suite` pass through
 
@@ -78,25 +77,23 @@ corqtt+=" --ws=127.0.0.1:{port.ws} --wss=127.0.0.1:{port.wss}"
 relay="{self} relay --listen=127.0.0.1:{port} --tls=127.0.0.1:{port.tls}"
 relay+=" --server-cert=$dir/server.pem --server-key=$dir/server-key.pem"
 status=0
-# lines of the suite that are named; two-shards and filters run apart from them
+# lines of the suite that are named; two-shards and tls-storm run apart from them
 lines=()
 options=()
 json=()
 two_shards=no
-filters=no
 tls_storm=no
 for argument in "$@"; do
     case $argument in
         --json=*) json=("$argument") ;;
         -*) options+=("$argument") ;;
         two-shards) two_shards=yes ;;
-        filters) filters=yes ;;
         tls-storm) tls_storm=yes ;;
         *) lines+=("$argument") ;;
     esac
 done
 all=no
-[ "${#lines[@]}" -gt 0 ] || [ "$two_shards$filters$tls_storm" != nonono ] || all=yes
+[ "${#lines[@]}" -gt 0 ] || [ "$two_shards$tls_storm" != nono ] || all=yes
 
 if [ "$all" = yes ] || [ "${#lines[@]}" -gt 0 ]; then
     "$CORQTT_BENCH" suite ${lines[@]+"${lines[@]}"} ${options[@]+"${options[@]}"} ${json[@]+"${json[@]}"} --baseline=mosquitto --floor=relay --ca="$dir/ca.pem" \
@@ -113,10 +110,6 @@ if [ "$all" = yes ] || [ "$two_shards" = yes ]; then
             --spawn="one-shard=$corqtt --runtime=$runtime --shards=1 --cpus=0" \
             --spawn="two-shards=$corqtt --runtime=$runtime --shards=2 --cpus=0,1" || status=$?
     done
-fi
-if [ "$all" = yes ] || [ "$filters" = yes ]; then
-    # with all shards that the limit speaks of
-    cargo bench --quiet --package corqtt-topics --bench matching -- exact-1m remote-1 remote-3 || status=$?
 fi
 if [ "$all" = yes ] || [ "$tls_storm" = yes ]; then
     broker="corqtt=$corqtt --runtime=epoll --shards=1 --cpus=0"

@@ -3,16 +3,18 @@
 
 import functools
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 from harness.backup import url
 from harness.broker import Broker
-from wide.loads import leave_fleet
+from wide.loads import leave_fleet, publishes, send_all
 from wide.rig import Rig
 from wide.scenario import Timing, elapsed, scenario
 
 REPEATS = 3
+BYSTANDER_PAUSE_SECONDS = 0.01
 ROUTES = (
     "/metrics",
     "/api/v1/mqtt/clients?search=device-99",
@@ -22,6 +24,7 @@ ROUTES = (
     "/api/v1/mqtt/topics?root=cmd&depth=1&limit=200",
     "/api/v1/topics/subscribers?topic=cmd/all",
 )
+SEARCHES = [f"/api/v1/mqtt/{listing}?search=98" for listing in ("clients", "subscriptions/page", "retained")]
 LISTINGS = ("status", "clients", "why device-7", "queue device-7", "retained")
 PRUNINGS = ("retained --prune status/# --yes", "sessions prune --match device-* --yes")
 
@@ -31,6 +34,19 @@ def commands(rig: Rig, broker: Broker, lines: Sequence[str], where: str = "") ->
     for line in lines:
         seconds = elapsed(functools.partial(rig.ctl, broker, *line.split()))
         yield Timing(f"`ctl {line.removesuffix(' --yes')}`{where}", seconds, floor)
+
+
+def slowest_puback(rig: Rig, broker: Broker, job: Callable[[], object]) -> float:
+    """Of a client that publishes to an offline session while `job` runs."""
+    (reader := rig.client(broker, "bystander", clean=False)).subscribe("bystander", 1)
+    reader.close()
+    send = functools.partial(send_all, rig.client(broker), publishes(["bystander"]))
+    with ThreadPoolExecutor(1) as pool:
+        running, seconds = pool.submit(job), [elapsed(send)]
+        while wait([running], BYSTANDER_PAUSE_SECONDS).not_done:
+            seconds.append(elapsed(send))
+        running.result()
+    return max(seconds)
 
 
 @scenario(5_000, "devices")
@@ -48,6 +64,7 @@ def operate(rig: Rig, count: int) -> Iterator[Timing]:
         yield Timing(f"`GET {route.removeprefix('/api/v1')}`", elapsed(functools.partial(get, route)), floor)
     message = {"topic_name": "cmd/7/set", "payload": "on", "qos": 1}
     yield Timing("`POST /mqtt/message`, stored", elapsed(lambda: api.post("/api/v1/mqtt/message", message), REPEATS), floor)
+    yield Timing("The slowest PUBACK beside three searches", slowest_puback(rig, broker, lambda: [*map(get, SEARCHES)]))
     yield from commands(rig, broker, LISTINGS + PRUNINGS)
 
 
@@ -55,7 +72,13 @@ def operate(rig: Rig, count: int) -> Iterator[Timing]:
 def operate_cluster(rig: Rig, count: int) -> Iterator[Timing]:
     nodes = rig.three_nodes()
     leave_fleet(nodes, rig.client(nodes[0]), count)
-    yield from commands(rig, nodes[0], ("status", "clients", "retained", *PRUNINGS), where=", three nodes")
+    busiest = functools.partial(rig.api(nodes[0]).get, "/api/v1/cluster/clients", sort="received_rate")
+    yield Timing("`GET /cluster/clients?sort=received_rate`, three nodes", elapsed(busiest))
+    yield from commands(rig, nodes[0], ("status", "clients", "retained"), where=", three nodes")
+    prunings: list[Timing] = []
+    slowest = slowest_puback(rig, nodes[1], lambda: prunings.extend(commands(rig, nodes[0], PRUNINGS, where=", three nodes")))
+    yield from prunings
+    yield Timing("The slowest PUBACK beside that pruning", slowest)
 
 
 def copy_and_sync(source: Path, target: Path) -> None:

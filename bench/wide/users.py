@@ -101,20 +101,26 @@ def users_import(rig: Rig, count: int) -> Iterator[Timing]:
         yield Timing(f"`ctl users import`{where}", seconds, ("the brokers' CPU time", cpu))
 
 
-def cpu_with_rules(rig: Rig, count: int) -> float:
+def cpu_of_gateway(rig: Rig, broker: Broker, topics: int) -> float:
     """Each message has another topic than the one before, so each is judged."""
+    gateway = rig.client(broker, username="gateway", password=b"secret")
+    messages = publishes(f"plant/7/signal{number % topics}" for number in range(MESSAGES))
+    return cpu_seconds([broker], lambda: send_all(gateway, messages))
+
+
+def cpu_with_rules(rig: Rig, count: int) -> float:
     filters = [f"plant/+/signal{number}" for number in range(count)]
     (rules := rig.folder / "rules").write_text("user gateway\n" + "".join(f"topic write {name}\n" for name in filters))
     user = {"password": "secret", "acl": dict.fromkeys(filters, "write")}
     (file := rig.folder / "users.yml").write_text(yaml.safe_dump({"password-hash": 0, "users": {"gateway": user}}))
-    broker = rig.broker(auth(file), f"acl_file {rules}\n")
-    gateway = rig.client(broker, username="gateway", password=b"secret")
-    messages = publishes(f"plant/7/signal{number % count}" for number in range(MESSAGES))
-    return cpu_seconds([broker], lambda: send_all(gateway, messages))
+    return cpu_of_gateway(rig, rig.broker(auth(file), f"acl_file {rules}\n"), count)
 
 
 @scenario(100, "rules", mosquitto=True)
 def access_rules(rig: Rig, count: int) -> Iterator[Timing]:
+    with Rig(rig.program) as unguarded:
+        without = ("without a login", cpu_of_gateway(unguarded, unguarded.broker(), FEW_RULES))
     with Rig(rig.program) as small:
         floor = (f"with {FEW_RULES} rules", cpu_with_rules(small, FEW_RULES))
+    yield Timing(f"CPU: 50,000 messages are judged by {FEW_RULES} rules", floor[1], without)
     yield Timing("CPU: 50,000 messages are judged by rules like `plant/+/signalN`", cpu_with_rules(rig, count), floor)
