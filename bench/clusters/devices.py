@@ -12,7 +12,7 @@ from harness.broker import SpawnedBroker
 from harness.wire import PUBACK, ack, connect, disconnect, opened, publish, subscribe
 
 COMMON_FILTER = "fleet/all/cmd"
-STATE_BYTES, AT_A_TIME, SAMPLE = 64, 1000, 200
+STATE_BYTES, AT_A_TIME, SAMPLE = 64, 3000, 200
 # CONNACK, then SUBACK and PUBACK in either order
 CONNACK, SUBACK = bytes([0x20, 2, 0, 0]), bytes([0x90, 4, 0, 1, 1, 1])
 ANSWERS = (CONNACK + SUBACK + ack(PUBACK, 2), CONNACK + ack(PUBACK, 2) + SUBACK)
@@ -49,6 +49,8 @@ def fill(nodes: Sequence[SpawnedBroker], count: int) -> None:
             each.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
             each.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", int(DEADLINE), 0))
             each.connect(addresses[number % len(addresses)])
+        # greetings that arrive together share their commits
+        for number, each in sockets.items():
             each.sendall(greeting(number))
         for number, each in sockets.items():
             answer = each.recv(len(ANSWERS[0]), socket.MSG_WAITALL)

@@ -29,6 +29,7 @@ from harness.redis import store_flags
 from harness.wire import opened
 
 STORE, FIRST_MESSAGES = "fjall", 300
+NO_SUBSCRIBERS = 0x10
 ADOPTS, ADOPTED = "adopts the sessions of a dead", "all sessions of a dead node are adopted"
 # What each run yields: the name of a figure, and its value with the unit.
 Figures = Iterator[tuple[str, str]]
@@ -71,15 +72,15 @@ def command_to_all(nodes: Sequence[SpawnedBroker]) -> float:
         return found
 
 
-def coming_to_rest(nodes: Sequence[SpawnedBroker]) -> float:
-    """The longest PUBACK in half a minute, of clients that publish too little to an offline session to keep a store busy."""
+def coming_to_rest(nodes: Sequence[SpawnedBroker], last_level: str) -> float:
+    """The longest PUBACK in half a minute, of clients that publish too little to keep a store busy."""
     end = time.monotonic() + 30
 
     def longest(place: int) -> float:
         seconds = []
         with contextlib.closing(client(nodes[place])) as publisher:
             while (began := time.monotonic()) < end:
-                assert publisher.publish(devices.topic(place, "cmd"), qos=1).reason == 0
+                assert publisher.publish(devices.topic(place, last_level), qos=1).reason in (0, NO_SUBSCRIBERS)
                 seconds.append(time.monotonic() - began)
                 time.sleep(0.1)
         return max(seconds)
@@ -170,15 +171,28 @@ def join(cluster: Cluster) -> None:
     cluster.await_ready(len(cluster.nodes) - 1)
 
 
+def fill_and_rest(cluster: Cluster, count: int) -> Figures:
+    nodes, empty = cluster.nodes, memory(cluster.nodes)
+    yield "filling", timed(lambda: devices.fill(nodes, count))
+    yield "memory for each device, just filled", f"{(memory(nodes) - empty) / count:,.0f} B"
+    yield "the longest PUBACK while the stores come to rest", f"{coming_to_rest(nodes, 'cmd'):.2f} s"
+    yield "memory for each device, half a minute later", f"{(memory(nodes) - empty) / count:,.0f} B"
+    # a store with a short journal frees its memory only once nothing is written
+    yield "the longest PUBACK after that, with nothing to store", f"{coming_to_rest(nodes, 'unread'):.2f} s"
+    await_equal_tables(cluster)
+    yield "memory for each device", f"{(memory(nodes) - empty) / count:,.0f} B"
+
+
+def rest(directory: Path, program: Path, count: int) -> Figures:
+    with running(directory, store=STORE, program=program) as cluster:
+        yield from fill_and_rest(cluster, count)
+
+
 def three(directory: Path, program: Path, count: int) -> Figures:
     operator = Operator(directory)
     with running(directory, store=STORE, program=program, more=operator.settings) as cluster:
-        nodes, empty = cluster.nodes, memory(cluster.nodes)
-        yield "filling", timed(lambda: devices.fill(nodes, count))
-        yield "the longest PUBACK while the stores come to rest", f"{coming_to_rest(nodes):.2f} s"
-        await_equal_tables(cluster)
-        time.sleep(30)
-        yield "memory for each device", f"{(memory(nodes) - empty) / count:,.0f} B"
+        nodes = cluster.nodes
+        yield from fill_and_rest(cluster, count)
         yield "the dashboard's lists", timed(lambda: lists(nodes[0], operator, "/api/v1/cluster"))
         yield "backup", timed(lambda: operator.back_up(nodes[0], directory / "backup"))
         yield "the longest PUBACK beside a command to all", f"{command_to_all(nodes):.2f} s"
@@ -202,13 +216,18 @@ def upgrade(directory: Path, programs: Sequence[Path], count: int) -> Figures:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/measure.sh cluster fleet", description=__doc__.splitlines()[0])
     parser.add_argument("--devices", type=int, default=1_000_000, help="(1000000)")
-    parser.add_argument("--only", choices=("single", "three", "upgrade"), help="upgrade rolls from the first binary to the last")
+    parser.add_argument(
+        "--only",
+        choices=("single", "three", "rest", "upgrade"),
+        help="rest ends once three nodes have come to rest; upgrade rolls from the first binary to the last",
+    )
     parser.add_argument("--broker", type=lambda path: Path(path).resolve(), action="append", help="binaries (this tree's)")
     asked = parser.parse_args()
     if asked.devices < 10:
         parser.error("--devices must be at least 10")
     programs = asked.broker or [Path(binary())]
-    runs = [(run, program) for run in (single, three) for program in programs if asked.only in (None, run.__name__)]
+    chosen = [run for run in (single, three, rest) if run.__name__ == asked.only] if asked.only else [single, three]
+    runs = list(itertools.product(chosen, programs))
     rows: dict[str, list[str]] = {}
     for run, program in runs or [(upgrade, programs)]:
         with tempfile.TemporaryDirectory(prefix="corqtt-fleet-", dir=TARGET) as directory:
