@@ -32,13 +32,17 @@ STORED_LIMIT = b"""{"corqtt-store-format":4}
 """
 
 
-def disk_bytes(directory):
+def file_bytes(paths):
     total = 0
-    for path in directory.rglob("*"):
+    for path in paths:
         # a compaction may remove the file
         with contextlib.suppress(FileNotFoundError):
-            total += path.stat().st_blocks * 512 * (path.suffix != ".jnl" and path.name != "RESERVE")
+            total += path.stat().st_blocks * 512
     return total
+
+
+def disk_bytes(directory):
+    return file_bytes(path for path in directory.rglob("*") if path.suffix != ".jnl" and path.name != "RESERVE")
 
 
 @pytest.mark.parametrize(
@@ -193,6 +197,10 @@ def test_after_a_restart_on_a_nearly_full_disk_messages_are_refused_and_none_is_
     client_id, (publisher, _) = sleeper(broker, "t"), opened(broker)
     for number in range(queued):
         assert publisher.publish("t", b"%04d" % number + body, qos=1).reason == 0
+    # The next start would delete a journal whose rows happen to be flushed, and so have up to 19 MiB more than `free`.
+    deadline = Deadline("the idle store begins a new journal")
+    while file_bytes(small_disk.glob("store/fjall/*.jnl")) > MIB:
+        deadline.pause()
     broker.stop()
     filler = fill(small_disk)
     os.truncate(filler, filler.stat().st_size - free)
