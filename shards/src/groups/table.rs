@@ -364,10 +364,6 @@ impl Groups {
         self.segments.remove(&session);
     }
 
-    pub(crate) fn segment_count(&self) -> usize {
-        self.segments.len()
-    }
-
     /// The group of a segment; `None` for the session of a client.
     #[inline]
     pub(crate) fn filter_of(&self, session: SessionSlot) -> Option<&Arc<str>> {

@@ -132,8 +132,7 @@ pub(crate) struct Sessions {
     swept: usize,
     /// The local sessions of bridges.
     bridges: Vec<SessionSlot>,
-    /// The sessions of clients in the program that embeds the broker.
-    locals: usize,
+    clients: usize,
     /// The client ids of the bridges and sinks that the node runs; `None` until they have started.
     configured_bridges: Option<Arc<[Arc<str>]>>,
 }
@@ -149,7 +148,7 @@ impl Sessions {
             hasher: NameHasher::new(hash_seed),
             swept: 0,
             bridges: Vec::new(),
-            locals: 0,
+            clients: 0,
             configured_bridges: None,
         }
     }
@@ -186,7 +185,7 @@ impl Sessions {
         if matches!(session.kind(), SessionKind::Bridge | SessionKind::Sink) {
             self.bridges.push(slot);
         }
-        self.locals += usize::from(privileges == Privileges::Local);
+        self.clients += usize::from(session.kind().is_client());
         self.begun += 1;
         let old = self.slots.get(slot.index());
         let entry = SessionEntry {
@@ -236,7 +235,7 @@ impl Sessions {
                 slots[index as usize].hash
             });
         let old = &mut self.slots[slot.index()];
-        self.locals -= usize::from(old.privileges == Privileges::Local);
+        self.clients -= usize::from(old.session.kind().is_client());
         old.session = Session::over();
         old.used = false;
         old.member = None;
@@ -302,9 +301,9 @@ impl Sessions {
         self.slots.len() - self.free.len() - self.retired
     }
 
-    /// The sessions of bridges, sinks and the library's client.
-    pub(crate) fn own_count(&self) -> usize {
-        self.bridges.len() + self.locals
+    /// [`Self::count`] without the broker's own sessions.
+    pub(crate) const fn client_count(&self) -> usize {
+        self.clients
     }
 
     /// Slots that exist, whether in use, retired or free.

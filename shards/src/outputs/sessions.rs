@@ -140,13 +140,6 @@ impl OutputSessions {
             .unwrap_or_default()
     }
 
-    pub(crate) fn spool_count(&self) -> usize {
-        self.all
-            .values()
-            .filter(|member| member.spool.is_some())
-            .count()
-    }
-
     /// Adds the session of a sink or a bridge, or a segment of a declared group.
     pub(crate) fn add(&mut self, session: SessionSlot, output: Arc<Output>) {
         self.insert(session, output, None);

@@ -28,10 +28,7 @@ impl Shard {
             packets_sent: self.connections.packets_sent(),
             acl_allowed: self.access.decisions(true),
             acl_denied: self.access.decisions(false),
-            clients_total: (self.sessions.count()
-                - self.sessions.own_count()
-                - self.groups.segment_count()
-                - self.outputs.spool_count()) as u64,
+            clients_total: self.sessions.client_count() as u64,
             subscriptions: (self.router.topics().len() - self.count_segment_subscriptions()) as u64,
             retained: self.retained.of_clients() as u64,
             retained_bytes: self.retained.bytes_of_clients() as u64,
