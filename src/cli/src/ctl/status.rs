@@ -20,7 +20,7 @@ const STATUS: &[Column] = &[
     ("SESSIONS", "/sessions", plain),
     ("IN/S", "/received_rate", plain),
     ("OUT/S", "/sent_rate", plain),
-    ("QUEUED", "/queued_messages", plain),
+    ("STORED", "/queued_messages", plain),
     ("MEMORY", "/memory_bytes", bytes),
     ("DISK FREE", "/disk_free_bytes", bytes),
 ];
