@@ -125,18 +125,22 @@ fn logger(
         .filter_module("memberlist", LevelFilter::Off)
         // any remote host can make rustls warn at any rate; the shards log failed handshakes at a bounded rate
         .filter_module("rustls", LevelFilter::Off)
-        // fjall splits its cache by the number of CPUs, and warns for each table at each open if the parts are below 1 MB
-        .filter_module(
-            "lsm_tree::tree",
-            settings.level.filter().min(LevelFilter::Error),
-        )
         .format(move |buffer, record| {
+            if is_cache_warning(record) {
+                return Ok(());
+            }
             let line = format::line(log_format, clock::now(), record);
             writer::write_framed(buffer, record.level(), &line)
         })
         .target(Target::Pipe(Box::new(queue)))
         .build();
     Ok((logger, handle))
+}
+
+/// fjall splits its cache by the number of CPUs, and warns for each table at each open if the parts are below 1 MB.
+fn is_cache_warning(record: &log::Record<'_>) -> bool {
+    record.target() == "lsm_tree::tree"
+        && (record.args().to_string()).starts_with("Cache shard capacity")
 }
 
 /// Standard output that returns `WouldBlock` instead of blocking, as the [`writer`] requires of its console.

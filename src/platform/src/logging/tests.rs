@@ -382,6 +382,22 @@ fn libraries_tell_only_what_is_wrong() {
 }
 
 #[test]
+fn of_fjalls_warnings_only_that_about_its_cache_is_left_out() {
+    let console = Console::default();
+    let (logger, handle) = logger(&settings(), console.boxed()).expect("logging starts");
+    for message in [
+        "Cache shard capacity is less than 1 MB",
+        "Version GC failed",
+    ] {
+        say_from("lsm_tree::tree", &logger, Level::Warn, message);
+    }
+    handle.shutdown();
+    let text = console.text();
+    assert!(text.contains("Version GC failed"), "{text}");
+    assert_eq!(text.lines().count(), 1, "{text}");
+}
+
+#[test]
 fn errors_and_other_lines_have_files_of_their_own() {
     let folder = Folder::new();
     let settings = LogSettings {
