@@ -83,6 +83,7 @@ def test_the_time_outlasts_a_restart(spawn, tmp_path):
     first.stop()
     api = Api(spawn(arguments=store))
     assert offline_since(api, "old") == before
+    assert api.get(f"{MQTT}/clients/old")["connected_at"] == ""
     assert prune(api, SESSIONS, offline_for="600ms")["deleted"] == 1
 
 

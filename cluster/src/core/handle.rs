@@ -19,7 +19,7 @@ use super::metrics::{CoreMetrics, StatisticsAsked};
 use super::requests::{self, HandOverService};
 use super::shared::Shared;
 use super::status::CoreStatus;
-use crate::entry::{ClientEntry, Delta, Entry, NodeId};
+use crate::entry::{ClientEntry, Delta, Entry, NodeId, Timeouts};
 use crate::level::ProtocolLevel;
 use crate::machine::{ClientRow, Machine};
 use crate::raft::{Agreed, AskError, BatchError, Peers, RaftFailure};
@@ -212,6 +212,12 @@ impl Proposer {
     #[must_use]
     pub fn status(&self) -> CoreStatus {
         self.shared.status()
+    }
+
+    /// The timeouts in force, if the founder's differ from this node's settings.
+    #[must_use]
+    pub fn overriding_timeouts(&self) -> Option<Timeouts> {
+        Some(self.shared.timeouts()).filter(|timeouts| *timeouts != self.shared.settings.timeouts)
     }
 
     /// Why this node knows no leader, with advice for the operator; `None` if it knows one.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells an operator which port or address keeps this node from its peers.
+//! Tells an operator which port, address or lost disk keeps this node from its peers.
 //!
 //! A link is dialled in each direction, and gossip has a port of its own. Which of the three work tells the causes apart.
 
@@ -16,7 +16,7 @@ use crate::entry::NodeId;
 /// With fewer members, a cluster cannot lose a node.
 const MEMBERS_MIN: usize = 3;
 
-/// Something in the network between this node and another.
+/// What keeps this node from another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkFault {
     /// The peer that has no link because of it.
@@ -37,6 +37,8 @@ impl Proposer {
         let shared = &self.shared;
         let unlinked = shared.broken_links.unlinked().into_iter();
         let mut faults = Vec::from_iter(unlinked.filter_map(|peer| shared.link_fault(peer)));
+        let others = shared.others().into_iter();
+        faults.extend(others.filter_map(|member| shared.disk_fault(member)));
         let refused = shared.callers.refusals();
         let failures = lock(&shared.join_failures).lasting(Instant::now());
         for failure in &failures {
@@ -65,6 +67,28 @@ impl Shared {
         !failures.is_empty()
             && failures.iter().all(JoinFailure::is_silent)
             && self.alive(|peer| peer.node != self.me).is_empty()
+    }
+
+    /// A member has no link, and a node of its name runs without a cluster. A node that loses its disk gets a new Raft id.
+    fn disk_fault(&self, member: NodeId) -> Option<NetworkFault> {
+        if self.peers.link(member).is_some() {
+            return None;
+        }
+        let name = self.name_of(member);
+        let mut new_nodes = self.alive(|peer| peer.cluster.is_none()).into_iter();
+        new_nodes.find(|node| *node != member && self.name_of(*node) == name)?;
+        Some(NetworkFault {
+            unlinked: Some(member),
+            subject: format!("the node {name}"),
+            symptom: "has come back with an empty disk".to_owned(),
+            step: match self.working_leader() {
+                Some(_) => "it rejoins by itself if it has cluster.replace-dead",
+                None => {
+                    "it can rejoin only while most voters are up with their data; start them, or else use corqtt cluster recover"
+                }
+            },
+            is_harmful: true,
+        })
     }
 
     /// Why a peer that runs has no link.

@@ -26,7 +26,7 @@ pub(super) const NO_PEER_ANSWERS: &str = "most voters have to be up and to reach
 /// The not-ready reason of a node whose peers run, but have no link.
 pub(super) const NO_LINKS: &str = "other nodes run, but its links to them do not come up; open the UDP peer-port between all nodes, and check cluster.advertise-addr";
 /// The not-ready reason when there is a cluster but no leader.
-pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach each other";
+pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach each other; start them, or if they or their disks are gone for good, use corqtt cluster recover on a node that has its data";
 
 /// The addresses that gossip failed to join in its last attempt, and the seeds that it has ever reached.
 #[derive(Debug, Default)]

@@ -481,7 +481,7 @@ async fn delete_rule(
     Ok(Json(AclFilter { topic }))
 }
 
-/// Whether a client may publish or subscribe, and by which rule.
+/// Whether a client may publish or subscribe, and by which rule, if its address is not banned.
 #[utoipa::path(get, path = "/api/v1/auth/check", tag = "auth", params(Scoped, ("username" = Option<String>, Query), ("client_id" = Option<String>, Query), ("topic" = String, Query), ("action" = String, Query)), responses((status = OK, body = AclDecision)))]
 async fn check_by_query(
     Scoped(sources): Scoped,

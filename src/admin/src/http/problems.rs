@@ -217,7 +217,7 @@ impl Part for Proposer {
                 "has a single copy, because the cluster has one node; add nodes, or accept that with cluster.replicas: 1",
             );
         }
-        let broken_links = self.broken_links();
+        let (broken_links, faults) = (self.broken_links(), self.network_faults());
         for member in status
             .members
             .iter()
@@ -226,13 +226,16 @@ impl Part for Proposer {
             let (name, is_live) = (&member.row.name, member.row.is_live);
             let has_our_secret = !with_other_secret.iter().any(|node| node == name);
             to.about(format!("the link to {name}"), "nodes");
+            // `Peers` reports these, with their causes
+            let mut harmful = faults.iter().filter(|fault| fault.is_harmful);
+            let is_explained = harmful.any(|fault| fault.unlinked == Some(member.row.node));
             let step = match (has_our_secret, member.gossip) {
                 (false, _) => "that node has another cluster secret",
-                (true, None) => "check the network",
+                (true, None) => "start that node, or check the network if it runs",
                 (true, Some(_)) => "check the network, and that the UDP peer-port is open",
             };
             to.error(
-                is_live && !member.is_linked,
+                is_live && !member.is_linked && !is_explained,
                 &format!("is down, so messages for that node wait; {step}"),
             );
             let broken = broken_links.iter().find(|link| link.peer == name.as_str());
@@ -261,7 +264,11 @@ impl Part for StoreMetrics {
         });
         to.error(
             self.unreachable.load(Relaxed) > 0,
-            "its store cannot be reached, so nothing is committed",
+            // an embedded store waits only for its copies
+            match self.scrubber() {
+                Some(_) => "too few copies of its store answer, so nothing is committed; start the other nodes",
+                None => "its store cannot be reached, so nothing is committed",
+            },
         );
         if let Some(why) = &*self.failure() {
             let text = format!(

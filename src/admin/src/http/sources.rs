@@ -109,6 +109,27 @@ impl Sources {
         }
     }
 
+    /// The settings as the API shows them, with the founder's timeouts.
+    pub(crate) fn settings_in_force(&self) -> Value {
+        let mut settings = self.settings.borrow().clone();
+        if let Some(timeouts) = self
+            .cluster
+            .as_ref()
+            .and_then(Proposer::overriding_timeouts)
+        {
+            for (key, time) in [
+                ("lease", timeouts.lease),
+                ("dead-node-timeout", timeouts.dead_node),
+            ] {
+                settings["cluster"][key] = Value::String(match time.subsec_millis() {
+                    0 => format!("{}s", time.as_secs()),
+                    _ => format!("{}ms", time.as_millis()),
+                });
+            }
+        }
+        settings
+    }
+
     /// What must be the same on all nodes, as this one has it now.
     pub(super) fn profile(&self) -> Profile {
         let settings = self.settings.borrow();

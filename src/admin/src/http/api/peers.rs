@@ -214,14 +214,14 @@ impl<Q: Serialize, A> NodeRequest<Q, A> {
 /// A node behind a firewall may say for minutes that it is starting, so a fault of the network comes first.
 fn cause_of_silence(proposer: &Proposer, peer: &NodeRow, error: &AskError) -> String {
     let mut faults = proposer.network_faults().into_iter();
-    let step = match error {
-        AskError::NoLink => "; start that node, or check its log and the network to it",
-        _ => "",
-    };
     match faults.find(|fault| fault.unlinked == Some(peer.node)) {
-        Some(fault) => format!("{error}, and {} {}{step}", fault.subject, fault.symptom),
+        // the fault is a finding of its own, which has the next step
+        Some(fault) => format!("{error}, and {} {}", fault.subject, fault.symptom),
         None if proposer.is_starting(peer.node) => "it is starting".to_owned(),
-        None => format!("{error}{step}"),
+        None if matches!(error, AskError::NoLink) => {
+            format!("{error}; start that node, or check its log and the network to it")
+        }
+        None => error.to_string(),
     }
 }
 

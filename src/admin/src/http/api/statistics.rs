@@ -49,16 +49,16 @@ pub(super) async fn online(State(sources): Shared) -> Answer<u64> {
 /// The settings in force, with secrets masked.
 #[utoipa::path(get, path = "/api/v1/mqtt/config", tag = "settings", responses((status = OK, body = Object)))]
 pub(super) async fn settings(State(sources): Shared) -> Json<Value> {
-    Json(sources.settings.borrow().clone())
+    Json(sources.settings_in_force())
 }
 
 /// The settings in force. With `comqtt-api`, only the block `cluster`.
 #[utoipa::path(get, path = "/api/v1/node/config", tag = "settings", responses((status = OK, body = Object)))]
 pub(super) async fn node_settings(State(sources): Shared) -> Json<Value> {
-    let all = &*sources.settings.borrow();
+    let mut all = sources.settings_in_force();
     match sources.api.is_comqtt {
-        true => Json(all["cluster"].clone()),
-        false => Json(all.clone()),
+        true => Json(all["cluster"].take()),
+        false => Json(all),
     }
 }
 

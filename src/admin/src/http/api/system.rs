@@ -108,6 +108,6 @@ async fn describe(sources: &Sources) -> Result<System, Failure> {
         certificates_due: expiry::due_files(),
         auth,
         kafka,
-        settings: sources.settings.borrow().clone(),
+        settings: sources.settings_in_force(),
     })
 }

@@ -74,7 +74,7 @@ pub(crate) struct Client {
     will_payload: String,
     will_retain: bool,
     pub(crate) inflight_count: usize,
-    /// RFC 3339. The year 1970 if the client has not connected since the broker started.
+    /// RFC 3339. Empty, like `ip`, if the client has not connected since its session was restored or moved here.
     pub(crate) connected_at: String,
     /// RFC 3339: when the last connection ended. Null while the client is connected.
     offline_since: Option<String>,
@@ -249,7 +249,10 @@ impl Client {
                 .unwrap_or_default(),
             will_retain: will.is_some_and(|will| will.retain),
             inflight_count: details.inflight,
-            connected_at: rfc3339(details.connected_at_ms),
+            connected_at: match details.connected_at_ms {
+                0 => String::new(),
+                at_ms => rfc3339(at_ms),
+            },
             offline_since: report.offline_since_ms.map(rfc3339),
             bytes_received: details.bytes_received,
             bytes_sent: details.bytes_sent,
