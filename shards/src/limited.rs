@@ -86,8 +86,7 @@ limits! {
     PeerBehind "peer-behind", None;
     /// A PUBLISH with QoS 1 or 2 waits with its connection: much is queued for the store.
     StoreBehind "store-behind", None;
-    /// A CONNACK did not wait until its retained will was safe: the store is full or stalled, or this node is cut off from its
-    /// cluster.
+    /// A CONNACK did not wait until its will was safe: the store is full or stalled, or this node is cut off from its cluster.
     WillUnstored "will-unstored", None;
 }
 

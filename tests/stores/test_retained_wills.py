@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A single broker stores a retained will before CONNACK, also that of a clean session, and publishes it after a crash."""
+"""A single broker stores a will before CONNACK, also that of a clean session, and publishes it after a crash."""
 
 import contextlib
 import os
@@ -20,7 +20,7 @@ from harness.backup import Operator, corqtt
 from harness.broker import SpawnedBroker
 from harness.redis import Redis, store_flags
 from harness.slow_disk import slow_disk
-from harness.wire import CONNACK, opened, persistent, will_of
+from harness.wire import CONNACK, opened, persistent
 from stores.presence import asking, await_status, fleet, online, statuses, storm, unstored
 from stores.test_limit import LIMIT, fill
 
@@ -71,14 +71,14 @@ def test_redis_keeps_the_wills_too(spawn: Start) -> None:
         broker.stop()
 
 
-def test_only_a_retained_will_makes_connack_wait_and_its_commit_is_shared(start: Start, tmp_path: Path) -> None:
+def test_a_will_makes_connack_wait_and_its_commit_is_shared(start: Start, tmp_path: Path) -> None:
     stall = tmp_path / "stall"
     broker = start(env=slow_disk(tmp_path, stall_file=stall), shards=1)
     before = broker.metric(COMMITS)
     stall.touch()
     try:
-        devices = [asking(broker, f"status/{number}") for number in range(50)]
-        opened(broker, will=will_of(V5, "not-retained"))
+        devices = [asking(broker, f"status/{number}", will_retain=number % 2 == 0) for number in range(50)]
+        opened(broker)
         assert all(is_unanswered(device, 0) for device in devices)
     finally:
         stall.unlink()
@@ -87,7 +87,7 @@ def test_only_a_retained_will_makes_connack_wait_and_its_commit_is_shared(start:
     assert unstored(broker) == 0
 
 
-def test_a_crash_publishes_no_will_that_was_discarded_published_or_not_retained(start: Start) -> None:
+def test_a_crash_publishes_the_wills_that_were_neither_discarded_nor_published(start: Start) -> None:
     broker = start(shards=2)
     name = sleeper(broker, "status/+")
     leave(online(broker, "status/left"))
@@ -101,11 +101,12 @@ def test_a_crash_publishes_no_will_that_was_discarded_published_or_not_retained(
     await_status(broker, "status/+", ["status/last"], b"offline")
     await_status(broker, "status/+", ["status/left", "status/plain"], b"online")
     watcher, _ = opened(broker, V5, name, **persistent(V5))
-    opened(broker)[0].publish("status/end", qos=1)
-    wills = []
+    wills: list[str] = []
     while (message := watcher.expect_message()).topic != "status/end":
         wills += [message.topic] * (message.payload == b"offline")
-    assert sorted(wills) == ["status/broken", "status/last"]
+        if (message.topic, message.payload) == ("status/plain", b"offline"):
+            opened(broker)[0].publish("status/end", qos=1)
+    assert sorted(wills) == ["status/broken", "status/last", "status/plain"]
 
 
 def with_login(service: Service, directory: Path) -> str:

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use corqtt_wire::will_date_ms;
 use tokio::time::Instant;
 
 use crate::entry::Delta;
@@ -37,11 +36,7 @@ enum Urgency {
 impl Urgency {
     fn of(delta: &Delta) -> Self {
         match delta {
-            Delta::Route { .. } => Self::Awaited,
-            // only a retained will has a date
-            Delta::Will {
-                will: Some(will), ..
-            } if will_date_ms(&will.message).is_some() => Self::Awaited,
+            Delta::Route { .. } | Delta::Will { will: Some(_), .. } => Self::Awaited,
             Delta::Connected { .. } | Delta::Disconnected { .. } => Self::Low,
             _ => Self::Normal,
         }

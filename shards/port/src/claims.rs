@@ -182,7 +182,7 @@ pub enum ToCluster {
         /// lower one; 0 for a will with QoS 0.
         index: u64,
     },
-    /// Follows the [`ToCluster::Will`] of a CONNECT with a retained will; [`FromCluster::WillCommitted`] answers.
+    /// Follows the [`ToCluster::Will`] of a CONNECT with a will; [`FromCluster::WillCommitted`] answers.
     AwaitWill {
         shard: ShardId,
         /// The connection whose CONNACK waits.

@@ -74,9 +74,9 @@ pub(crate) mod mqtt {
     pub(crate) mod packets;
     pub(crate) mod publish;
     pub(crate) mod publish_run;
-    pub(crate) mod retained_will;
     pub(crate) mod rewriting;
     pub(crate) mod session;
+    pub(crate) mod stored_will;
     pub(crate) mod subscribe;
     pub(crate) mod will;
 }

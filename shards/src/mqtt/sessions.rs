@@ -35,7 +35,7 @@ pub(crate) struct SessionEntry {
     /// The session's will has been sent to the cluster, which replicates it, or is withheld until earlier wills are
     /// finished.
     pub(crate) will_is_announced: bool,
-    /// The store has the session's retained will, although the session itself is not stored.
+    /// The store has the session's will, although the session itself is not stored.
     pub(crate) has_stub: bool,
     /// The routes of its SUBSCRIBE packets, for which its next PUBLISH may have to wait.
     pub(crate) awaited_routes: RouteMark,

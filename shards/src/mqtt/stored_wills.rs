@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Retained wills on their way into the store and the cluster state, and out of the store.
+//! Wills on their way into the store and the cluster state, and out of the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use corqtt_port::ConnectionKey;
 
 use crate::slot::ConnectionSlot;
 
-/// The places that have yet to confirm a retained will.
+/// The places that have yet to confirm a will.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Places {
     pub(crate) store: bool,
@@ -34,7 +34,7 @@ impl Places {
     }
 }
 
-/// A CONNECT whose retained will is not safe yet.
+/// A CONNECT whose will is not safe yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WillWait {
     connection: ConnectionKey,

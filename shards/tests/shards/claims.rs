@@ -7,6 +7,10 @@ use super::client::text;
 use super::commits::Recording;
 use super::*;
 
+/// The CONNECT flags of a clean session with a will, and with a retained one.
+const WILL: u8 = 0x06;
+const RETAINED_WILL: u8 = 0x26;
+
 /// Connects a client whose retained will has its client id as the topic, and answers its claim with `verdict`. The will of a
 /// granted claim is committed at once.
 pub(super) fn claimed(
@@ -15,18 +19,24 @@ pub(super) fn claimed(
     id: &str,
     verdict: Verdict,
 ) -> Client {
-    let client = answered(broker, sent, id, verdict);
+    let client = answered(broker, sent, id, RETAINED_WILL, verdict);
     if matches!(verdict, Verdict::Granted { .. }) {
         broker.inboxes[0].push(ToShard::Told(confirmation_of_will(sent)));
     }
     client
 }
 
-/// As [`claimed`], but the will is not committed.
-fn answered(broker: &Broker, sent: &Receiver<ToCluster>, id: &str, verdict: Verdict) -> Client {
+/// As [`claimed`], with these CONNECT flags. The will is not committed.
+fn answered(
+    broker: &Broker,
+    sent: &Receiver<ToCluster>,
+    id: &str,
+    flags: u8,
+    verdict: Verdict,
+) -> Client {
     let mut client = Client::open(broker.address);
     let will = [text(id), text("gone")].concat();
-    client.send(&connect_bytes(4, id, 0x26, &will));
+    client.send(&connect_bytes(4, id, flags, &will));
     answer(broker, sent, verdict);
     client
 }
@@ -63,14 +73,14 @@ fn first_sent<T>(sent: &Receiver<ToCluster>, select: impl Fn(ToCluster) -> Optio
 }
 
 #[test]
-fn connack_waits_until_a_retained_will_is_committed() {
+fn connack_waits_until_its_will_is_committed() {
     let (claims, sent) = mailbox::blocking();
     let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
     let granted = |number| Verdict::Granted {
         number,
         clean_start: true,
     };
-    let mut waiting = answered(&broker, &sent, "waiting", granted(1));
+    let mut waiting = answered(&broker, &sent, "waiting", WILL, granted(1));
     let confirmation = confirmation_of_will(&sent);
     let mut later = claimed(&broker, &sent, "later", granted(2));
     assert_eq!(later.packet(), (0x20, vec![0, 0]));
@@ -133,6 +143,23 @@ fn only_a_node_without_its_cluster_refuses_a_claim_with_connack() {
     assert_eq!(client.packet(), (0x20, vec![0, 3]));
     client.expect_end();
     broker.drain(());
+}
+
+#[test]
+fn a_will_that_is_not_retained_needs_only_its_row() {
+    let (store, (claims, sent)) = (Recording::default(), mailbox::blocking());
+    let equip = |ports: &mut Ports| {
+        (ports.store, ports.claims) = (Box::new(store.clone()), Some(claims.clone()));
+    };
+    let broker = Broker::on(setup(1, Runtime::Epoll, false), |_| {}, equip);
+    let granted = Verdict::Granted {
+        number: 1,
+        clean_start: true,
+    };
+    let mut client = answered(&broker, &sent, "c", WILL, granted);
+    broker.inboxes[0].push(ToShard::Told(confirmation_of_will(&sent)));
+    assert_eq!(client.packet(), (0x20, vec![0, 0]));
+    assert!(store.batches().iter().all(Vec::is_empty));
 }
 
 #[test]

@@ -38,6 +38,7 @@ const UNREAD_INPUT_WAIT_MS: u64 = 1000;
 /// This much unread input may have closed TCP's receive window, which begins at 64 KiB or less.
 const FULL_WINDOW_BYTES: u64 = 32 << 10;
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
+const STORE_BEHIND: &str = "the store is far behind, and would have to keep its session";
 
 /// When the unread input of a client's old connection will be read.
 pub(crate) enum UnreadInput {
@@ -232,7 +233,7 @@ impl Shard {
         admitted: &Admitted,
         refused: &Refused,
     ) {
-        if refused.why == SHUTTING_DOWN {
+        if matches!(refused.why, SHUTTING_DOWN | STORE_BEHIND) {
             return self.close_admitted(slot, connect, admitted, refused.why);
         }
         self.refuse(slot, connect, refused.reason, refused.why);
@@ -276,8 +277,7 @@ impl Shard {
             return refused(ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN);
         }
         if self.persistence.batch().is_overfull() && self.expiry_secs(connect).0 > 0 {
-            let why = "the store is far behind, and would have to keep its session";
-            return refused(ReasonCode::SERVER_UNAVAILABLE, why);
+            return refused(ReasonCode::SERVER_UNAVAILABLE, STORE_BEHIND);
         }
         if admitted
             .tenant
@@ -400,17 +400,7 @@ impl Shard {
         let of_session = &mut self.sessions[session];
         // this node stays the holder of a resumed session, even if the session now ends with this connection
         of_session.is_held = claimed && (persistent || of_session.is_held);
-        let state = &self.sessions[session].session;
-        let is_stored = self.persistence.has_store()
-            && (persistent || ended || state.is_durable())
-            && !self.store_plain_return(session, lasting_terms, &terms.opening);
-        if is_stored {
-            if persistent {
-                self.make_durable(session);
-            }
-            self.store_session(session, &terms.opening, !session_present);
-        }
-        let is_stored = session_present && self.rewrite_subscriptions(session) || is_stored;
+        let is_stored = self.store_connect(session, &terms, lasting_terms, ended);
         self.secure_will(session, slot, &mut terms.opening);
         let waiter = Waiter::Connect(self.connections.key(slot));
         if is_stored || will_waits {
@@ -457,6 +447,30 @@ impl Shard {
         let sees_all =
             !entry.privileges.needs_login() && has_property(connect, ALL_TENANTS_PROPERTY);
         entry.session.set_sees_all_tenants(sees_all);
+    }
+
+    /// Stores what a CONNECT changes of its session. Returns whether CONNACK has to wait for the next commit. `ended`: the
+    /// end of the client's former session is not durable yet.
+    fn store_connect(
+        &mut self,
+        session: SessionSlot,
+        terms: &Terms,
+        lasting_terms: Option<store::Terms>,
+        ended: bool,
+    ) -> bool {
+        let persistent = terms.opening.session_expiry_secs > 0;
+        let needs_store = self.persistence.has_store()
+            && (persistent || ended || self.sessions[session].session.is_durable());
+        let is_changed =
+            needs_store && !self.store_plain_return(session, lasting_terms, &terms.opening);
+        if is_changed {
+            if persistent {
+                self.make_durable(session);
+            }
+            self.store_session(session, &terms.opening, !terms.session_present);
+        }
+        let has_new_filters = terms.session_present && self.rewrite_subscriptions(session);
+        is_changed || has_new_filters
     }
 
     /// The terms of a session that never expires, has no will, and needs no commit to survive a crash.
@@ -509,11 +523,7 @@ impl Shard {
 
     /// Stores the session's settings and will from its CONNECT, if it is a stored session. `fresh`: the session is new.
     fn store_session(&mut self, session: SessionSlot, opening: &Opening, fresh: bool) {
-        // a client that never gets its CONNACK must find the session unchanged, so the longer of the old and the new expiry
-        // is stored until CONNACK is sent
-        let state = &self.sessions[session].session;
-        let expiry_secs = opening.session_expiry_secs.max(state.session_expiry_secs());
-        if !self.store_terms(session, opening.version, expiry_secs, fresh) {
+        if !self.store_terms(session, opening.version, opening.session_expiry_secs, fresh) {
             return;
         }
         let will = opening.will.as_deref().map(stored_will);
@@ -689,7 +699,8 @@ impl Shard {
         if let Some(will) = &mut terms.opening.will
             && self.is_will_replicated(will)
         {
-            is_will_announced = will.message.retain;
+            // by `secure_will`
+            is_will_announced = true;
             let number = self.sessions[session].number;
             will.name = self.cluster.replica().will_id(number);
             will.retained_after_ns = self.cluster.replica().stamp().time;
@@ -703,12 +714,8 @@ impl Shard {
         }
         let expiry_secs = terms.opening.session_expiry_secs;
         let state = &mut self.sessions[session].session;
-        let was_longer = state.session_expiry_secs() > expiry_secs;
         state.open(terms.opening);
         state.begin_pace(terms.keep_alive_secs, self.now);
-        if was_longer {
-            self.store_terms(session, version, expiry_secs, false);
-        }
         if !is_will_announced {
             self.announce_will(session);
         }

@@ -54,7 +54,7 @@ impl Shard {
                 self.schedule_session(session);
                 self.store_as_before(session);
                 if self.sessions[session].will_is_announced {
-                    // the row may be that of the CONNECT's retained will
+                    // the row may be that of the CONNECT's will
                     self.announce_will(session);
                 }
             }

@@ -144,8 +144,23 @@ impl StoringNode {
         })
     }
 
-    /// The client `c`, whose claim is granted.
+    /// The client `c`, whose claim is granted and whose will is committed.
     fn client(&self, flags: u8) -> Client {
+        let mut client = self.granted(flags);
+        if flags & WILL != 0 {
+            self.send(self.receive(|sent| match sent {
+                ToCluster::AwaitWill { connection, .. } => {
+                    Some(FromCluster::WillCommitted(connection))
+                }
+                _ => None,
+            }));
+        }
+        assert_eq!(client.packet(), (0x20, vec![0, 0]));
+        client
+    }
+
+    /// The client `c`, whose claim is granted. It has not read its CONNACK.
+    fn granted(&self, flags: u8) -> Client {
         let mut client = Client::open(self.member.broker.address);
         let will = (flags & WILL != 0).then(|| [text("t/will"), text("gone")].concat());
         client.send(&connect_bytes(4, "c", flags, &will.unwrap_or_default()));
@@ -161,7 +176,6 @@ impl StoringNode {
                 clean_start: claim.clean_start,
             },
         });
-        assert_eq!(client.packet(), (0x20, vec![0, 0]));
         client
     }
 
@@ -686,7 +700,7 @@ fn a_will_for_many_groups_is_committed_whole_before_its_row_goes() {
 #[test]
 fn a_will_above_will_row_max_is_no_row() {
     let storing = StoringNode::with(true, |config| config.mqtt.limits.will_row_bytes_max = 9);
-    drop(storing.client(CLEAN | WILL));
+    assert_eq!(storing.granted(CLEAN | WILL).packet(), (0x20, vec![0, 0]));
     storing.receive(|sent| {
         assert!(!matches!(sent, ToCluster::Will { .. }));
         matches!(sent, ToCluster::Ended { .. }).then_some(())

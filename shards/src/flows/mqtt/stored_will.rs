@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps a retained will safe from before its CONNACK until it is published, so that no crash leaves a device `online`.
+//! Keeps a will safe from before its CONNACK until it is published, so that no crash loses it.
 //!
 //! ```text
 //!                ┌─► the store's next commit ──────────────┐
@@ -29,7 +29,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;
 
 impl Shard {
-    /// Stores and announces the retained will of an admitted CONNECT, and has CONNACK wait for both. A stored session's will
+    /// Stores and announces the will of an admitted CONNECT, and has CONNACK wait for both. A stored session's will
     /// must be in the open batch already. A will that cannot be made safe now is counted, and CONNACK does not wait for it.
     pub(crate) fn secure_will(
         &mut self,
@@ -37,15 +37,14 @@ impl Shard {
         slot: ConnectionSlot,
         opening: &mut Opening,
     ) {
-        let Some(will) = opening.will.as_mut().filter(|will| will.message.retain) else {
+        let Some(will) = opening.will.as_mut() else {
             return;
         };
         let (client_id, connection) = (
             self.sessions[session].client_id(),
             self.connections.key(slot),
         );
-        let needs_stub =
-            self.persistence.has_store() && !self.sessions[session].session.is_durable();
+        let needs_stub = self.needs_store(will) && !self.sessions[session].session.is_durable();
         let places = Places {
             store: needs_stub && self.can_store_will(&client_id),
             cluster: self.is_will_replicated(will),
@@ -84,7 +83,7 @@ impl Shard {
         }
     }
 
-    /// The store or the cluster state has the retained will of a CONNECT.
+    /// The store or the cluster state has the will of a CONNECT.
     pub(crate) fn confirm_will(&mut self, connection: ConnectionKey, places: Places) {
         let ended = self.wills.stored_mut().confirm(connection, places);
         if ended.is_some_and(|wait| wait.is_last) {
@@ -112,9 +111,13 @@ impl Shard {
         is_waiting
     }
 
+    /// Whether the store has to keep this will. A row is enough for a will that is not retained, which a backup may lack.
+    fn needs_store(&self, will: &Will) -> bool {
+        self.persistence.has_store() && (will.message.retain || !self.is_will_replicated(will))
+    }
+
     fn can_store_will(&self, client_id: &str) -> bool {
-        self.persistence.has_store()
-            && !self.persistence.is_full()
+        !self.persistence.is_full()
             && !self.persistence.is_stalled()
             && client_id.len() <= CLIENT_ID_BYTES_MAX
     }
@@ -153,13 +156,13 @@ impl Shard {
         session.is_some_and(|session| self.sessions[session].session.is_durable())
     }
 
-    /// Puts a retained will back into the store, because it has left its session and has to wait for an answer. Its removal
+    /// Puts a will back into the store, because it has left its session and has to wait for an answer. Its removal
     /// is still in the open batch, so no commit lacks the will.
     pub(crate) fn store_undecided_will(&mut self, owner: &mut WillOwner, will: &Will) {
         let identity = &owner.identity;
         let client_id = identity.client_id.clone();
         if !std::mem::take(&mut owner.is_from_session)
-            || !will.message.retain
+            || !self.needs_store(will)
             || !self.can_store_will(&client_id)
         {
             return;
