@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Edits the text of a users file. Only the lines of one user change, and their comments move above them.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -13,7 +12,7 @@ use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::plain::{self, Place, Rest};
+use super::plain::{self, Known, Place, Rest, lines_from};
 use crate::file_rules::{ACCESS, read_access};
 use crate::password::Scheme;
 
@@ -38,12 +37,21 @@ impl User {
         let rule = |(filter, access): (String, Field<'_>)| {
             (filter, access.parse(ACCESS, read_access).unwrap_or(0))
         };
+        let user = Self::read_without_rules(&mut entry);
+        Self {
+            acl: entry.take("acl").entries().into_iter().map(rule).collect(),
+            ..user
+        }
+    }
+
+    /// Leaves `acl` in the entry.
+    pub(crate) fn read_without_rules(entry: &mut Block<'_>) -> Self {
         Self {
             password: entry.take("password").text(),
             allow: entry.take("allow").bool(),
-            tenant: read_tenant(&mut entry),
+            tenant: read_tenant(entry),
             roles: entry.take("roles").texts(),
-            acl: entry.take("acl").entries().into_iter().map(rule).collect(),
+            acl: Vec::new(),
         }
     }
 
@@ -138,22 +146,29 @@ impl PlainEntry<'_> {
 enum Slot {
     /// It is read when it is needed.
     Plain(Place),
-    /// With the index of its first line.
-    Parsed(Box<(String, User)>, usize),
+    Parsed(Box<ParsedEntry>),
+}
+
+struct ParsedEntry {
+    name: String,
+    user: User,
+    /// The index and the offset of its first line.
+    line: usize,
+    offset: usize,
 }
 
 impl Slot {
     fn name<'a>(&'a self, text: &'a str) -> &'a str {
         match self {
             Self::Plain(place) => &text[place.name.clone()],
-            Self::Parsed(entry, _) => &entry.0,
+            Self::Parsed(entry) => &entry.name,
         }
     }
 
     fn user(&self, text: &str) -> User {
         match self {
             Self::Plain(place) => User::of_plain(&text[place.bytes.clone()]),
-            Self::Parsed(entry, _) => entry.1.clone(),
+            Self::Parsed(entry) => entry.user.clone(),
         }
     }
 
@@ -164,17 +179,28 @@ impl Slot {
         }
     }
 
-    const fn line(&self) -> usize {
+    fn line(&self) -> usize {
         match self {
-            Self::Plain(Place { line, .. }) | Self::Parsed(_, line) => *line,
+            Self::Plain(place) => place.line,
+            Self::Parsed(entry) => entry.line,
+        }
+    }
+
+    /// Of its first line.
+    fn offset(&self) -> usize {
+        match self {
+            Self::Plain(place) => place.bytes.start,
+            Self::Parsed(entry) => entry.offset,
         }
     }
 }
 
 struct Contents {
     scheme: Scheme,
-    /// In the order of their names.
-    users: Vec<Slot>,
+    /// The plain ones are in the order of the file.
+    slots: Vec<Slot>,
+    /// The indexes of `slots`, in the order of their names.
+    by_name: Vec<usize>,
     /// The names under `roles`.
     roles: BTreeSet<String>,
     /// Whether a user needs rules of its own to use a topic.
@@ -187,12 +213,20 @@ impl Contents {
     fn of_parts(name: &str, text: &str, plain: Vec<Place>, rest: &Rest) -> Option<Self> {
         let mut contents =
             side_file::parse(name, rest.text(), |root| Self::read(root, rest)).ok()?;
-        let users = &mut contents.users;
-        let lines = BTreeSet::from_iter(users.iter().map(Slot::line));
-        users.extend(plain.into_iter().map(Slot::Plain));
-        users.sort_by(|one, other| one.name(text).cmp(other.name(text)));
-        let is_unique = users.is_sorted_by(|one, next| one.name(text) < next.name(text));
+        let lines = BTreeSet::from_iter(contents.slots.iter().map(Slot::line));
+        let mut slots: Vec<_> = plain.into_iter().map(Slot::Plain).collect();
+        slots.append(&mut contents.slots);
+        let name_at = |at: &usize| slots[*at].name(text);
+        contents.by_name = Vec::from_iter(0..slots.len());
+        contents.by_name.sort_by_key(name_at);
+        let is_unique = (contents.by_name).is_sorted_by(|one, next| name_at(one) < name_at(next));
+        contents.slots = slots;
         (is_unique && rest.runs.iter().all(|line| lines.contains(line))).then_some(contents)
+    }
+
+    /// In the order of their names.
+    fn users(&self) -> impl Iterator<Item = &Slot> {
+        self.by_name.iter().map(|at| &self.slots[*at])
     }
 
     fn read(root: &mut Block<'_>, rest: &Rest) -> Self {
@@ -206,16 +240,24 @@ impl Contents {
         }
         let checks_rules =
             AuthWay::of_key(root, "acl-mode").is_none_or(|mode| mode == AuthWay::Username);
+        let offsets = rest.offsets_in_file();
         let user = |(name, entry): (String, Field<'_>)| {
-            let index = rest.line_in_file(entry.line() - 1);
-            Slot::Parsed(Box::new((name, User::read(entry))), index)
+            let line = entry.line() - 1;
+            Slot::Parsed(Box::new(ParsedEntry {
+                name,
+                user: User::read(entry),
+                line: rest.line_in_file(line),
+                // the parser also takes a lone CR for a line end
+                offset: offsets[line.min(offsets.len() - 1)],
+            }))
         };
         let scheme = Scheme::read(root, Scheme::Auto);
         let mut users = root.take("users").entries();
         users.sort_by(|(one, _), (other, _)| one.cmp(other));
         let contents = Self {
             scheme,
-            users: users.into_iter().map(user).collect(),
+            by_name: Vec::from_iter(0..users.len()),
+            slots: users.into_iter().map(user).collect(),
             roles: root
                 .take("roles")
                 .entries()
@@ -243,12 +285,33 @@ impl Contents {
 
 impl Document {
     pub(crate) fn parse(name: &str, text: impl Into<Arc<String>>) -> anyhow::Result<Self> {
+        Self::parse_with(name, &text.into(), std::iter::empty())
+    }
+
+    /// As [`Self::parse`] for another version of this file. Plain entries before and behind the change are only compared.
+    pub(super) fn parse_next(
+        &self,
+        name: &str,
+        text: impl Into<Arc<String>>,
+    ) -> anyhow::Result<Self> {
         let text: Arc<String> = text.into();
-        let (plain, rest) = plain::split(&text);
-        let parts = (!rest.is_whole()).then(|| Contents::of_parts(name, &text, plain, &rest));
+        let known = self.contents.slots.iter().filter_map(|slot| match slot {
+            Slot::Plain(place) => place.find_in(&self.text, &text),
+            Slot::Parsed(_) => None,
+        });
+        Self::parse_with(name, &text, known)
+    }
+
+    fn parse_with(
+        name: &str,
+        text: &Arc<String>,
+        known: impl Iterator<Item = Known>,
+    ) -> anyhow::Result<Self> {
+        let (plain, rest) = plain::split(text, known);
+        let parts = (!rest.is_whole()).then(|| Contents::of_parts(name, text, plain, &rest));
         match parts.flatten() {
-            Some(contents) => Ok(Self::new(name, text, rest, contents)),
-            None => Self::parse_whole(name, text),
+            Some(contents) => Ok(Self::new(name, text.clone(), rest, contents)),
+            None => Self::parse_whole(name, text.clone()),
         }
     }
 
@@ -284,7 +347,7 @@ impl Document {
 
     /// In the order of their names.
     pub(crate) fn plain_entries(&self) -> impl Iterator<Item = PlainEntry<'_>> {
-        self.contents.users.iter().filter_map(|slot| {
+        self.contents.users().filter_map(|slot| {
             Some(PlainEntry {
                 text: slot.plain_text(&self.text)?,
                 name: slot.name(&self.text),
@@ -301,9 +364,9 @@ impl Document {
     /// The entries that give this file the users of `other`.
     pub(crate) fn changes_to(&self, other: &Self) -> BTreeMap<String, Option<User>> {
         let (own, its) = (self.text(), other.text());
-        let (mut changes, mut slots) = (Vec::new(), self.contents.users.iter().peekable());
+        let (mut changes, mut slots) = (Vec::new(), self.contents.users().peekable());
         let removal = |slot: &Slot| (slot.name(own).to_owned(), None);
-        for wanted in &other.contents.users {
+        for wanted in other.contents.users() {
             let (name, written) = (wanted.name(its), wanted.plain_text(its));
             while let Some(slot) = slots.next_if(|slot| slot.name(own) < name) {
                 changes.push(removal(slot));
@@ -325,12 +388,12 @@ impl Document {
 
     /// In order.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.contents.users.iter().map(|slot| slot.name(&self.text))
+        self.contents.users().map(|slot| slot.name(&self.text))
     }
 
     /// In the order of their names.
     pub(crate) fn users(&self) -> impl Iterator<Item = (&str, User)> {
-        let slots = self.contents.users.iter();
+        let slots = self.contents.users();
         slots.map(|slot| (slot.name(&self.text), slot.user(&self.text)))
     }
 
@@ -339,9 +402,9 @@ impl Document {
     }
 
     fn slot(&self, name: &str) -> Option<&Slot> {
-        let slots = &self.contents.users;
-        let found = slots.binary_search_by(|slot| slot.name(&self.text).cmp(name));
-        found.ok().map(|at| &slots[at])
+        let Contents { slots, by_name, .. } = &*self.contents;
+        let found = by_name.binary_search_by(|at| slots[*at].name(&self.text).cmp(name));
+        found.ok().map(|at| &slots[by_name[at]])
     }
 
     /// Whether a cluster takes retired passwords from this file.
@@ -383,7 +446,7 @@ impl Document {
         }
         text.reserve(self.text.len());
         text.extend(self.text.split_inclusive('\n').filter(|line| !is_old(line)));
-        match Self::parse(&self.name, text) {
+        match self.parse_next(&self.name, text) {
             Ok(new) => Self {
                 checksum: self.checksum,
                 ..new
@@ -426,7 +489,7 @@ impl Document {
             };
             changes.keys().all(|name| entries.contains_key(name)) && entries.iter().all(is_met)
         };
-        let edited = has_lines.then(|| Self::parse(&self.name, text).ok());
+        let edited = has_lines.then(|| self.parse_next(&self.name, text).ok());
         edited.flatten().filter(is_as_intended).with_context(|| {
             format!(
                 "cannot edit {}: write `users:` on a line of its own, and begin each user on a new line below it; edit a user with a YAML anchor by hand",
@@ -437,43 +500,42 @@ impl Document {
 
     /// The new text, and whether each user has lines of its own.
     fn edit(&self, entries: &BTreeMap<String, Option<User>>) -> anyhow::Result<(String, bool)> {
-        let mut lines = Vec::from_iter(self.text.lines().map(Cow::Borrowed));
-        let firsts = || self.contents.users.iter().map(Slot::line);
+        let (old, line_end) = (self.text(), self.line_end());
+        let firsts = || self.contents.slots.iter().map(Slot::offset);
         // an entry at the margin shares its line with `users:` or with other keys
-        let has_lines = firsts().all(|at| lines.get(at).is_some_and(|line| line.starts_with(' ')));
-        let last = firsts().max();
-        let indent = last
-            .and_then(|last| lines.get(last))
-            .map_or(2, |line| indentation(line));
-        let end = match last {
-            Some(last) => extent(&lines, last).end,
-            None => open_users_block(&mut lines),
+        let has_lines = firsts().all(|at| old[at..].starts_with(' '));
+        let mut changes = Vec::new();
+        let (indent, end) = if let Some(last) = firsts().max() {
+            (indentation(&old[last..]), extent(old, last).end)
+        } else {
+            let (replaced, heading) = users_heading(old);
+            changes.push((replaced.clone(), heading + line_end));
+            (2, replaced.end)
         };
-        let place = |name: &str| {
-            self.slot(name)
-                .map_or(end..end, |slot| extent(&lines, slot.line()))
-        };
-        let mut changes: Vec<_> = entries
-            .iter()
-            .map(|(name, user)| (place(name), name, user))
-            .collect();
-        changes.sort_by_key(|(replaced, ..)| replaced.start);
-        let (mut text, line_end) = (String::with_capacity(self.text.len()), self.line_end());
-        let (mut copied, indent) = (0, " ".repeat(indent));
-        let mut add = |line: &str| text.extend([line, line_end]);
-        for (replaced, name, user) in changes {
-            // entries that share a line overlap; the caller refuses that layout
-            let kept = &lines[copied..replaced.start.max(copied)];
-            kept.iter().for_each(|line| add(line));
+        let indent = " ".repeat(indent);
+        for (name, user) in entries {
+            let slot = self.slot(name);
+            let replaced = slot.map_or(end..end, |slot| extent(old, slot.offset()));
+            let mut new = String::new();
             if let Some(user) = user {
-                let old = lines[replaced.clone()].iter();
-                let comments = old.filter_map(|line| comment_of(line));
-                comments.for_each(|comment| add(&format!("{indent}{comment}")));
-                user.lines(name, &indent).iter().for_each(|line| add(line));
+                let comments = old[replaced.clone()].lines().filter_map(comment_of);
+                let comments = comments.map(|comment| format!("{indent}{comment}"));
+                let lines = comments.chain(user.lines(name, &indent));
+                new.extend(lines.map(|line| line + line_end));
             }
+            changes.push((replaced, new));
+        }
+        changes.sort_by_key(|(replaced, _)| replaced.start);
+        changes.push((old.len()..old.len(), String::new()));
+        let added_bytes: usize = changes.iter().map(|(_, new)| new.len()).sum();
+        let (mut text, mut copied) = (String::with_capacity(old.len() + added_bytes), 0);
+        for (replaced, new) in changes {
+            // entries that share a line overlap; the caller refuses that layout
+            let kept = &old[copied..replaced.start.max(copied)];
+            let is_open = !kept.is_empty() && !kept.ends_with('\n');
+            text.extend([kept, if is_open { line_end } else { "" }, &new]);
             copied = replaced.end.max(copied);
         }
-        lines[copied..].iter().for_each(|line| add(line));
         ensure!(
             text.len() as u64 + COMMENTS_BYTES_MAX <= side_file::FILE_BYTES_MAX,
             "{} would grow beyond 64 MiB; keep so many users in Redis or an SQL database",
@@ -504,35 +566,30 @@ fn comment_of(line: &str) -> Option<&str> {
     None
 }
 
-/// The lines of the entry that begins at `first`. Comments behind it belong to the next entry.
-fn extent(lines: &[Cow<'_, str>], first: usize) -> Range<usize> {
-    let Some(indent) = lines.get(first).map(|line| indentation(line)) else {
-        return lines.len()..lines.len();
-    };
-    let is_content = |(_, line): &(usize, &Cow<'_, str>)| {
-        !line.trim().is_empty() && !line.trim().starts_with('#')
-    };
-    let below = lines.iter().enumerate().skip(first + 1).filter(is_content);
+/// The bytes of the entry whose first line begins at the offset `first`. Comments behind it belong to the next entry.
+fn extent(text: &str, first: usize) -> Range<usize> {
+    let (mut lines, indent) = (lines_from(text, first), indentation(&text[first..]));
+    let end = lines.next().map_or(first, |(bytes, _)| bytes.end);
+    let below = lines.filter(|(_, line)| !line.trim().is_empty() && !line.trim().starts_with('#'));
     let last = below
         .take_while(|(_, line)| indentation(line) > indent)
         .last();
-    first..last.map_or(first, |(index, _)| index) + 1
+    first..last.map_or(end, |(bytes, _)| bytes.end)
 }
 
-/// Makes `users:` the head of a block, and returns the index of the line below it.
-fn open_users_block(lines: &mut Vec<Cow<'_, str>>) -> usize {
-    let Some(index) = lines.iter().position(|line| line.starts_with("users:")) else {
-        lines.push("users:".into());
-        return lines.len();
-    };
+/// The line that makes `users:` the head of a block, and the bytes that it replaces.
+fn users_heading(text: &str) -> (Range<usize>, String) {
+    let found = lines_from(text, 0).find(|(_, line)| line.starts_with("users:"));
+    let (bytes, line) = found.unwrap_or((text.len()..text.len(), ""));
     // without an empty value such as `{}`
-    let comment = lines[index].find(" #").map_or("", |at| &lines[index][at..]);
-    lines[index] = format!("users:{comment}").into();
-    index + 1
+    let comment = line.find(" #").map_or("", |at| line[at..].trim_end());
+    (bytes, format!("users:{comment}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use xxhash_rust::xxh3::xxh3_64_with_seed;
+
     use super::*;
 
     const FILE: &str = "# plant\nusers:\n    ann: {password: a,\n      allow: false}\n    # night shift\n    bob:\n      password: b\n\nacl: {\"x/#\": 1}\n";
@@ -587,12 +644,17 @@ mod tests {
         );
     }
 
-    /// Each user with its line, or the error.
-    fn outcome(parsed: anyhow::Result<Document>) -> Result<Vec<(String, User, usize)>, String> {
+    /// Each user with the index and the offset of its line, or the error.
+    fn outcome(
+        parsed: anyhow::Result<Document>,
+    ) -> Result<Vec<(String, User, [usize; 2])>, String> {
         let parsed = parsed.map_err(|error| error.to_string())?;
-        let (slots, text) = (parsed.contents.users.iter(), parsed.text());
-        let user = |slot: &Slot| (slot.name(text).to_owned(), slot.user(text), slot.line());
-        Ok(slots.map(user).collect())
+        let text = parsed.text();
+        let user = |slot: &Slot| {
+            let start = [slot.line(), slot.offset()];
+            (slot.name(text).to_owned(), slot.user(text), start)
+        };
+        Ok(parsed.contents.users().map(user).collect())
     }
 
     const PLAIN: &str = "users: # all\n  a:\n  b:\n    password: $6$x,y=\n  \"c d\":\n    password: \"p #\" # old\n    allow: false\n    tenant: 't'\n    roles: [\"r\", s]\n\n  # e\n  e:\n    roles:\n    - r\n    acl:\n      a/#: read\n      \"+\": 3\n  f:\n    roles: r\n  g:\nacl:\n  z: 1\n";
@@ -633,6 +695,102 @@ mod tests {
                 let split = Document::parse("users.yml", text.clone());
                 assert_eq!(outcome(split), outcome(whole), "{text:?}");
             }
+        }
+    }
+
+    /// Takes `draw(bound)`, a number below the bound.
+    fn random_file(draw: &mut impl FnMut(usize) -> usize) -> String {
+        let bodies = [
+            "",
+            "    password: \"p #\" # old\n    allow: false\n",
+            "    password: $6$x,y=\n    tenant: 't'\n",
+            "    roles: [\"r\", s]\n",
+            "    roles:\n    - r\n    acl:\n      a/#: read\n      \"+\": 3\n",
+            "    roles: r\n\n  # ä\n",
+            "    password: |\n      p\n",
+        ];
+        let entry = |number| format!("  u{}{number}:\n{}", draw(9), bodies[draw(bodies.len())]);
+        format!(
+            "users:\n{}acl:\n  z: 1\n",
+            String::from_iter((0..9).map(entry))
+        )
+    }
+
+    /// Replaces a few bytes or lines by a piece of YAML, or by another part of the text.
+    fn mutate(text: &str, draw: &mut impl FnMut(usize) -> usize) -> String {
+        let pieces = [
+            "",
+            " ",
+            "  ",
+            "\n",
+            "\r\n",
+            "#",
+            "\"",
+            "'",
+            "[",
+            "{",
+            "- ",
+            "&a ",
+            "|\n",
+            "  n:\n",
+            "users:\n",
+            "---\n",
+            "    allow: true\n",
+            "    password: \"\n",
+            "ä",
+        ];
+        let starts = Vec::from_iter(lines_from(text, 0).map(|(bytes, _)| bytes.start));
+        let mut range = || {
+            if draw(2) == 0 {
+                let first = draw(starts.len());
+                return starts[first]..starts[(first + draw(4)).min(starts.len() - 1)];
+            }
+            let start = text.floor_char_boundary(draw(text.len()));
+            start..text.floor_char_boundary(start + draw(3))
+        };
+        let (replaced, copied) = (range(), range());
+        let piece = pieces.get(draw(2 * pieces.len())).copied();
+        let piece = piece.unwrap_or(&text[copied]);
+        [&text[..replaced.start], piece, &text[replaced.end..]].concat()
+    }
+
+    #[test]
+    fn each_version_of_a_random_file_is_read_as_the_parser_reads_it() {
+        let whole =
+            |text: &str| outcome(Document::parse_whole("users.yml", text.to_owned().into()));
+        for seed in 0..300 {
+            let mut draws = 0u64;
+            let mut draw = |bound: usize| {
+                draws += 1;
+                let drawn = xxh3_64_with_seed(&draws.to_le_bytes(), seed) % bound as u64;
+                usize::try_from(drawn).expect("it is below a usize")
+            };
+            let mut document = Document::parse("users.yml", random_file(&mut draw)).expect("valid");
+            for _ in 0..6 {
+                let text = mutate(document.text(), &mut draw);
+                let (expected, next) =
+                    (whole(&text), document.parse_next("users.yml", text.clone()));
+                document = next.as_ref().unwrap_or(&document).clone();
+                assert_eq!(outcome(next), expected, "seed {seed}: {text:?}");
+                let afresh = Document::parse("users.yml", text.clone());
+                assert_eq!(outcome(afresh), expected, "seed {seed}: {text:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_edit_among_plain_entries_keeps_all_other_bytes() {
+        let entry =
+            |name: &str, password: &str| format!("  \"{name}\":\n    password: \"{password}\"\n");
+        let names = ["e", "a", "d", "b", "c"];
+        let entries = String::from_iter(names.map(|name| entry(name, "old")));
+        let text = format!("users:\n{entries}acl:\n  z: 1\n");
+        for name in names {
+            let old = entry(name, "old");
+            let changed = edited(&text, name, Some("longer")).expect("changed");
+            assert_eq!(changed, text.replace(&old, &entry(name, "longer")));
+            let removed = edited(&text, name, None).expect("removed");
+            assert_eq!(removed, text.replace(&old, ""));
         }
     }
 

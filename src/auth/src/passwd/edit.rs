@@ -16,16 +16,17 @@ use crate::edit::{Edit, EditError, Listed};
 pub(crate) type Entry = Option<User>;
 pub(crate) type Entries = BTreeMap<String, Entry>;
 
-/// `text`, the file at `path`. It is not parsed again if it is that of `known`.
+/// `text`, the file at `path`. `known` is an earlier version of that file, which saves most of the work.
 pub(crate) fn parse(
     path: &Path,
     text: impl Into<Arc<String>>,
     known: Option<Arc<Document>>,
 ) -> anyhow::Result<Arc<Document>> {
-    let text: Arc<String> = text.into();
+    let (name, text): (_, Arc<String>) = (path.display().to_string(), text.into());
     match known {
         Some(known) if known.text() == *text => Ok(known),
-        _ => Document::parse(&path.display().to_string(), text).map(Arc::new),
+        Some(known) => known.parse_next(&name, text).map(Arc::new),
+        None => Document::parse(&name, text).map(Arc::new),
     }
 }
 

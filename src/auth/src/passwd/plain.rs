@@ -14,6 +14,7 @@
 //! The parser reads the *rest*, and finds all errors. Of each run of plain entries, the first and the last stay in the rest, so
 //! the lines around the run mean there what they mean in the file.
 
+use std::num::NonZeroUsize;
 use std::ops::Range;
 
 use corqtt_codec::namespace;
@@ -29,8 +30,56 @@ const KEY_BYTES_MAX: usize = 1000;
 pub(super) struct Place {
     /// The index of its first line.
     pub(super) line: usize,
+    line_count: NonZeroUsize,
     pub(super) name: Range<usize>,
     pub(super) bytes: Range<usize>,
+}
+
+/// The bytes of a text that were a plain entry in an earlier version. [`split`] does not read them again.
+pub(super) struct Known {
+    bytes: Range<usize>,
+    shape: Shape,
+}
+
+/// The size of a plain entry.
+#[derive(Clone, Copy)]
+struct Shape {
+    name_bytes: usize,
+    line_count: NonZeroUsize,
+}
+
+impl Place {
+    /// This entry of `old`, if `new` has the same bytes at the same distance from its start or its end.
+    pub(super) fn find_in(&self, old: &str, new: &str) -> Option<Known> {
+        let entry = &old[self.bytes.clone()];
+        let moved = (self.bytes.start + new.len()).checked_sub(old.len());
+        let starts = [Some(self.bytes.start), moved].into_iter().flatten();
+        let mut places = starts.map(|start| start..start + entry.len());
+        Some(Known {
+            bytes: places.find(|bytes| new.get(bytes.clone()) == Some(entry))?,
+            shape: Shape {
+                name_bytes: self.name.len(),
+                line_count: self.line_count,
+            },
+        })
+    }
+}
+
+impl Shape {
+    /// `None`: the entry is not plain.
+    fn of(entry: &[Line<'_>]) -> Option<Self> {
+        if let [only] = entry
+            && only.known.is_some()
+        {
+            return only.known;
+        }
+        let is_compact = entry.last()?.index - entry[0].index < entry.len();
+        let fields = Fields::read(entry).filter(|it| is_compact && it.needs_no_remark())?;
+        Some(Self {
+            name_bytes: fields.name.len(),
+            line_count: NonZeroUsize::new(entry.len())?,
+        })
+    }
 }
 
 /// A file without the entries that were taken out.
@@ -50,6 +99,7 @@ struct Gap {
     line: usize,
     /// In this gap and all earlier ones.
     missing_lines: usize,
+    missing_bytes: usize,
 }
 
 impl Rest {
@@ -71,8 +121,21 @@ impl Rest {
 
     /// The index in the file of the rest's line with this index.
     pub(super) fn line_in_file(&self, line: usize) -> usize {
-        let before = &self.gaps[..self.gaps.partition_point(|gap| gap.line <= line)];
-        line + before.last().map_or(0, |gap| gap.missing_lines)
+        line + self.gap_above(line).missing_lines
+    }
+
+    /// The offset in the file of each line of the rest, and then that of the file's end.
+    pub(super) fn offsets_in_file(&self) -> Vec<usize> {
+        let starts = lines_from(&self.text, 0).map(|(bytes, _)| bytes.start);
+        let offsets = starts.chain([self.text.len()]).enumerate();
+        offsets
+            .map(|(line, offset)| offset + self.gap_above(line).missing_bytes)
+            .collect()
+    }
+
+    fn gap_above(&self, line: usize) -> Gap {
+        let above = &self.gaps[..self.gaps.partition_point(|gap| gap.line <= line)];
+        above.last().copied().unwrap_or_default()
     }
 
     /// The text with empty lines in its gaps, so that each line has its number.
@@ -86,26 +149,29 @@ impl Rest {
         text + &self.text[last.offset..]
     }
 
-    /// Adds the text that stands before an entry, and leaves out the entry's `lines`.
-    fn skip(&mut self, before: &str, lines: Range<usize>) {
-        let missing_lines = self.gaps.last().map_or(0, |gap| gap.missing_lines);
+    /// Adds the text that stands before an entry, and leaves out the entry.
+    fn skip(&mut self, before: &str, entry: &Place) {
+        let last = self.gaps.last().copied().unwrap_or_default();
         if before.is_empty() {
             self.gaps.pop();
         }
         self.text += before;
         self.gaps.push(Gap {
             offset: self.text.len(),
-            line: lines.start - missing_lines,
-            missing_lines: missing_lines + lines.len(),
+            line: entry.line - last.missing_lines,
+            missing_lines: last.missing_lines + entry.line_count.get(),
+            missing_bytes: last.missing_bytes + entry.bytes.len(),
         });
     }
 }
 
-/// The entries that are taken out of `text`, and the rest.
-pub(super) fn split(text: &str) -> (Vec<Place>, Rest) {
+/// The entries that are taken out of `text`, in its order, and the rest. `known` is in that order too.
+pub(super) fn split(text: &str, known: impl Iterator<Item = Known>) -> (Vec<Place>, Rest) {
     let (mut taken, mut rest, mut copied) = (Vec::new(), Rest::default(), 0);
     let is_heading = |line: &Line<'_>| line.indent == 0 && line.field() == Some(("users", ""));
-    let lines = lines(text).skip_while(|line| !is_heading(line)).skip(1);
+    let lines = lines(text, known)
+        .skip_while(|line| !is_heading(line))
+        .skip(1);
     let mut lines = lines.take_while(|line| line.indent > 0).peekable();
     let indent = lines.peek().map_or(0, |line| line.indent);
     // the latest entry of a run is taken out once another one follows it
@@ -117,9 +183,7 @@ pub(super) fn split(text: &str) -> (Vec<Place>, Rest) {
             entry.push(line);
         }
         let (first, last) = (&entry[0], &entry[entry.len() - 1]);
-        let is_compact = first.indent == indent && last.index - first.index < entry.len();
-        let fields = is_compact.then(|| Fields::read(&entry)).flatten();
-        let Some(fields) = fields.filter(Fields::needs_no_remark) else {
+        let Some(shape) = Shape::of(&entry).filter(|_| first.indent == indent) else {
             (is_in_run, latest) = (false, None);
             continue;
         };
@@ -130,11 +194,12 @@ pub(super) fn split(text: &str) -> (Vec<Place>, Rest) {
         let name = first.bytes.start + indent + usize::from(first.text.starts_with(QUOTES));
         let place = Place {
             line: first.index,
-            name: name..name + fields.name.len(),
+            line_count: shape.line_count,
+            name: name..name + shape.name_bytes,
             bytes: first.bytes.start..last.bytes.end,
         };
-        if let Some((place, end)) = latest.replace((place, last.index + 1)) {
-            rest.skip(&text[copied..place.bytes.start], place.line..end);
+        if let Some(place) = latest.replace(place) {
+            rest.skip(&text[copied..place.bytes.start], &place);
             copied = place.bytes.end;
             taken.push(place);
         }
@@ -145,7 +210,7 @@ pub(super) fn split(text: &str) -> (Vec<Place>, Rest) {
 
 /// The fields of an entry that [`split`] has taken out.
 pub(super) fn fields(entry: &str) -> Fields<'_> {
-    Fields::read(&Vec::from_iter(lines(entry))).expect("it was read before")
+    Fields::read(&Vec::from_iter(lines(entry, std::iter::empty()))).expect("it was read before")
 }
 
 struct Line<'a> {
@@ -154,27 +219,48 @@ struct Line<'a> {
     indent: usize,
     /// Without the indentation and the line end.
     text: &'a str,
+    /// The line stands for a whole [`Known`] entry. Its text keeps all line ends, so it passes for no field or item.
+    known: Option<Shape>,
+}
+
+/// The lines from the offset `start` on, each with its bytes and its line end.
+pub(super) fn lines_from(
+    text: &str,
+    mut start: usize,
+) -> impl Iterator<Item = (Range<usize>, &str)> {
+    text[start..].split_inclusive('\n').map(move |line| {
+        start += line.len();
+        (start - line.len()..start, line)
+    })
 }
 
 /// The lines that are neither blank nor comments.
-fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
-    let mut offset = 0;
-    let all = text.split_inclusive('\n').enumerate();
-    all.filter_map(move |(index, line)| {
-        let bytes = offset..offset + line.len();
-        offset = bytes.end;
-        let line = line.strip_suffix('\n').unwrap_or(line);
-        let line = line.strip_suffix('\r').unwrap_or(line);
+fn lines(text: &str, known: impl Iterator<Item = Known>) -> impl Iterator<Item = Line<'_>> {
+    let (mut known, mut index, mut offset) = (known.peekable(), 0, 0);
+    let all = std::iter::from_fn(move || {
+        while known.next_if(|it| it.bytes.start < offset).is_some() {}
+        let (bytes, line, known) = if let Some(it) = known.next_if(|it| it.bytes.start == offset) {
+            (it.bytes.clone(), &text[it.bytes], Some(it.shape))
+        } else {
+            let (bytes, line) = lines_from(text, offset).next()?;
+            let line = line.strip_suffix('\n').unwrap_or(line);
+            (bytes, line.strip_suffix('\r').unwrap_or(line), None)
+        };
         let text = line.trim_start_matches(' ');
-        // a CR would end the comment
-        let is_comment = text.starts_with('#') && !text.contains('\r');
-        (!text.is_empty() && !is_comment).then_some(Line {
+        let line = Line {
             index,
             bytes,
             indent: line.len() - text.len(),
             text,
-        })
-    })
+            known,
+        };
+        index += known.map_or(1, |shape| shape.line_count.get());
+        offset = line.bytes.end;
+        Some(line)
+    });
+    // a CR would end the comment
+    let is_comment = |text: &str| text.starts_with('#') && !text.contains('\r');
+    all.filter(move |line| !line.text.is_empty() && !is_comment(line.text))
 }
 
 impl<'a> Line<'a> {
