@@ -26,6 +26,7 @@ from callgrind import add_dashboard_user, counting, instructions_of_all
 from cluster.testbed import await_equal_tables, running
 from clusters import pace
 from clusters.scaling import CrossingPair, RemotePair, await_rest, connected, retain_states, subscribe_devices
+from floors import AGREED, SETTLED, bare
 from harness import V5, unique
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
 from harness.cluster import Cluster
@@ -391,26 +392,24 @@ def relay(text: str, load: Load) -> Floor:
     return Floor(f"relay {text}", measure)
 
 
-def bare(asked: argparse.Namespace, name: str, *words: str, is_pinned: bool = True) -> dict[str, float]:
-    command = [*PINNED * is_pinned, os.environ["CORQTT_BENCH"], name, f"--seconds={asked.seconds / 3}", *words]
-    return json.loads(subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=True).stdout)
+def briefly(asked: argparse.Namespace, *words: object, **flags: object) -> dict[str, float]:
+    return bare(*words, prefix=PINNED, seconds=asked.seconds / 3, **flags)
 
 
 RELAY = relay("{} ns at QoS 0", message_cpu(0))
 QUIC = Floor(
     "QUIC stream {} ns",
-    lambda _, asked: bare(asked, "quic-stream", f"--bytes={asked.payload + FRAME_BYTES}")["cpu_ns_per_message"],
+    lambda _, asked: briefly(asked, "quic-stream", bytes=asked.payload + FRAME_BYTES)["cpu_ns_per_message"],
 )
-FSYNC = Floor("fsync {}/s", lambda directory, asked: bare(asked, "fsync", str(directory))["per_s"])
+FSYNC = Floor("fsync {}/s", lambda directory, asked: briefly(asked, "fsync", directory)["per_s"])
 
 
 def hops(figure: str, *paths: str, needed: int | None = None, is_lone: bool = False, name: str = "bare") -> Floor:
     """The system calls of a request that takes these paths; `corqtt-bench hops` has their form."""
 
     def measure(directory: Path, asked: argparse.Namespace) -> float:
-        pace_words = (f"--rate={1 / LONE_PAUSE_SECONDS}",) if is_lone else (f"--rate={FLEET_PAIRS}", "--cpu=1")
-        words = ("hops", str(directory), *paths, f"--needed={needed or len(paths)}", f"--seconds={asked.seconds}", *pace_words)
-        return bare(asked, *words, is_pinned=not is_lone)[figure]
+        load = {"rate": 1 / LONE_PAUSE_SECONDS} if is_lone else {"rate": FLEET_PAIRS, "cpu": 1, "prefix": PINNED}
+        return bare("hops", directory, *paths, needed=needed or len(paths), seconds=asked.seconds, **load)[figure]
 
     return Floor(f"{name} {{}} µs", measure)
 
@@ -423,10 +422,6 @@ STORED = "s0,d0,s0"
 RETAINED = (STORED, *(f"s0,l0,l{peer},s{peer},d{peer},s{peer},l{peer},l0,s0" for peer in (1, 2)))
 # The holder's log, and then the log of one follower.
 STORED_ACROSS = ("s0,l0,l2,s2,d2,l2,l1,d1,l1,l2,s2,l2,l0,s0",)
-# An entry of the main Raft from a follower: all three logs at once, then the answer beside both followers' commit notices.
-AGREED = "s0,l0,l1 then l1,d1,l1 l1,l0,d0,l0,l1 l1,l2,d2,l2,l1 then l1,l0 l1,l0,l1 l1,l2,l1"
-# Both peers confirm that their shards have a route.
-SETTLED = "l0,l1,s1,l1,l0 l0,l2,s2,l2,l0 then l0,s0"
 # The store's own log, which counts as the path `l0`, and then those of its followers.
 REPLICATED = "l0,s0,t0,d0,l0 then l0 l0,l1,d1,l1,l0 l0,l2,d2,l2,l0 then l0,t0,s0"
 
@@ -468,7 +463,7 @@ class Row:
 
 ACROSS = (Setup(is_cluster=True), Setup())
 DURABLE_ACROSS = (Setup(is_cluster=True, is_durable=True), Setup(is_durable=True))
-# Not pinned, as in single/durable.sh: the store has a thread of its own.
+# Not pinned: the store has a thread of its own.
 DURABLE = (Setup(is_durable=True, is_pinned=False), Setup(is_pinned=False))
 # The broker's defaults: its number of shards, a store on disk, and no pinning.
 DEFAULT = Setup(is_cluster=True, is_durable=True, is_pinned=False, shards=DEFAULT_SHARDS)

@@ -724,6 +724,12 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "paths that each stage waits for; the default is all",
             ),
             flag("rate", "N", "1000", "requests per second"),
+            flag(
+                "clients",
+                "N",
+                "",
+                "instead of a rate: each keeps one request in flight",
+            ),
             flag("seconds", "SECONDS", "3", "how long"),
             flag("cpu", "LIST", "none", "CPUs that the client is pinned to"),
         ]],

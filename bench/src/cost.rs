@@ -31,7 +31,19 @@ impl Cost {
     }
 
     pub(crate) fn rss_bytes(&self) -> Result<u64> {
-        self.roots.iter().map(|root| rss_bytes(root)).sum()
+        self.resident_bytes(["Rss:", "VmRSS:"])
+    }
+
+    /// Without mapped files. How much code a page fault maps depends on the page cache, and varies by megabytes.
+    pub(crate) fn anonymous_bytes(&self) -> Result<u64> {
+        self.resident_bytes(["Anonymous:", "RssAnon:"])
+    }
+
+    fn resident_bytes(&self, keys: [&str; 2]) -> Result<u64> {
+        self.roots
+            .iter()
+            .map(|root| resident_bytes(root, keys))
+            .sum()
     }
 }
 
@@ -48,9 +60,10 @@ fn cpu_ns(root: &Path) -> Result<u64> {
     Ok(sum)
 }
 
-fn rss_bytes(root: &Path) -> Result<u64> {
+/// `keys` name the figure in `smaps_rollup` and in `status`.
+fn resident_bytes(root: &Path, keys: [&str; 2]) -> Result<u64> {
     // smaps_rollup counts pages; VmRSS lags behind by up to 64 pages per thread
-    for (file, key) in [("smaps_rollup", "Rss:"), ("status", "VmRSS:")] {
+    for (file, key) in ["smaps_rollup", "status"].into_iter().zip(keys) {
         let Ok(text) = fs::read_to_string(root.join(file)) else {
             continue;
         };
@@ -88,6 +101,7 @@ mod tests {
             let cost = Cost::new(std::process::id());
             assert!(cost.cpu_ns().expect("own schedstat is readable") > 0);
             assert!(cost.rss_bytes().expect("own size is readable") > 0);
+            assert!(cost.anonymous_bytes().expect("own size is readable") > 0);
         });
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | | Thread | Does |
 //! |---|---|---|
-//! | `s` | Shard | Passes requests on. That of node 0 reads them from a TCP client, and answers |
+//! | `s` | Shard | Passes requests on. That of node 0 reads them from TCP clients, and answers |
 //! | `l` | Link | Sends a datagram to the link of another node |
 //! | `d` | Disk | Appends what has arrived to a file, and syncs it |
 //! | `t` | Store thread | Passes requests on |
@@ -20,8 +20,9 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -29,7 +30,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use hdrhistogram::Histogram;
-use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
+use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::clock::{self, SECOND_NS};
@@ -42,6 +43,8 @@ type Token = [u8; 8];
 /// A kind and a node.
 type Place = (char, u8);
 const FIRST: Place = ('s', 0);
+/// The run fails if no answer comes for this long.
+const STALL_NS: u64 = 10 * SECOND_NS;
 
 pub(crate) struct Hops {
     paths: Vec<Vec<Place>>,
@@ -54,6 +57,22 @@ struct Stage {
     end: Place,
     /// How many paths must have reached `end`.
     needed: usize,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Load {
+    /// Requests a second, from one client.
+    Rate(f64),
+    /// Each client keeps one request in flight.
+    Clients(NonZeroUsize),
+}
+
+/// The clients' ends of their connections. They take the requests' numbers in turn.
+struct Clients {
+    streams: Vec<TcpStream>,
+    /// When each unanswered request was sent.
+    sent_ns: HashMap<u32, u64>,
+    latency: Histogram<u64>,
 }
 
 pub(crate) struct Outcome {
@@ -72,7 +91,8 @@ struct Station {
     hops: Arc<Hops>,
     mailboxes: Arc<BTreeMap<Place, Mailbox>>,
     file: Option<File>,
-    client: Option<TcpStream>,
+    /// Only the first shard has clients.
+    clients: Vec<TcpStream>,
     /// How many paths of each request and stage have ended here.
     ended: HashMap<(u32, usize), usize>,
 }
@@ -139,53 +159,41 @@ impl Hops {
         Ok(Self { paths, stages })
     }
 
-    /// Sends requests at `rate` from a client on `client_cpus`. The threads run until the process ends.
+    /// Sends requests from clients on `client_cpus`. The threads run until the process ends.
     pub(crate) fn run(
         self,
         dir: &Path,
-        rate: f64,
+        load: Load,
         for_ns: u64,
         client_cpus: &[usize],
     ) -> Result<Outcome> {
-        let mut client = self.start(dir)?;
+        let count = match load {
+            Load::Rate(_) => 1,
+            Load::Clients(count) => count.get(),
+        };
+        let mut clients = Clients {
+            streams: self.start(dir, count)?,
+            sent_ns: HashMap::new(),
+            latency: Histogram::new_with_bounds(1, 60 * SECOND_NS, 3)?,
+        };
         target::pin(client_cpus)?;
-        let count = (clock::seconds(for_ns) * rate).ceil() as usize;
-        let (mut sent_ns, mut latency) = (
-            Vec::new(),
-            Histogram::new_with_bounds(1, 60 * SECOND_NS, 3)?,
-        );
-        let (began_ns, cpu_before_ns) = (clock::now_ns(), cpu_of_others_ns());
-        while latency.len() < count as u64 {
-            let due_ns = began_ns + (sent_ns.len() as f64 / rate * SECOND_NS as f64) as u64;
-            let wait_ns = if sent_ns.len() < count {
-                due_ns.saturating_sub(clock::now_ns())
-            } else {
-                10 * SECOND_NS
-            };
-            let timeout = Duration::from_nanos(wait_ns).try_into()?;
-            if poll(&mut [PollFd::new(&client, PollFlags::IN)], Some(&timeout))? > 0 {
-                let mut request = [0; 4];
-                client.read_exact(&mut request)?;
-                latency.saturating_record(
-                    clock::now_ns() - sent_ns[u32::from_be_bytes(request) as usize],
-                );
-            } else {
-                ensure!(sent_ns.len() < count, "a request got no answer");
-                let request = (sent_ns.len() as u32).to_be_bytes();
-                sent_ns.push(clock::now_ns());
-                client.write_all(&request)?;
-            }
+        let cpu_before_ns = cpu_of_others_ns();
+        match load {
+            Load::Rate(rate) => clients.ask_steadily(rate, for_ns)?,
+            Load::Clients(_) => clients.ask_in_turn(for_ns)?,
         }
-        let cpu_ns_per_request =
-            cpu_of_others_ns().saturating_sub(cpu_before_ns) as f64 / count as f64;
+        while !clients.sent_ns.is_empty() {
+            clients.await_answers()?;
+        }
+        let cpu_ns = cpu_of_others_ns().saturating_sub(cpu_before_ns);
         Ok(Outcome {
-            cpu_ns_per_request,
-            latency,
+            cpu_ns_per_request: cpu_ns as f64 / clients.latency.len() as f64,
+            latency: clients.latency,
         })
     }
 
-    /// Starts the threads, and returns the client's connection.
-    fn start(self, dir: &Path) -> Result<TcpStream> {
+    /// Starts the threads, and returns the connections of `count` clients.
+    fn start(self, dir: &Path, count: usize) -> Result<Vec<TcpStream>> {
         let mut mailboxes = BTreeMap::new();
         for &place in self.paths.iter().flatten() {
             let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -201,18 +209,26 @@ impl Hops {
             );
         }
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let client = TcpStream::connect(listener.local_addr()?)?;
-        let (served, _) = listener.accept()?;
-        client.set_nodelay(true)?;
-        served.set_nodelay(true)?;
-        let (hops, mailboxes, mut served) = (Arc::new(self), Arc::new(mailboxes), Some(served));
+        let (mut clients, mut served) = (Vec::new(), Vec::new());
+        for _ in 0..count {
+            clients.push(TcpStream::connect(listener.local_addr()?)?);
+            served.push(listener.accept()?.0);
+        }
+        for stream in clients.iter().chain(&served) {
+            stream.set_nodelay(true)?;
+        }
+        let (hops, mailboxes) = (Arc::new(self), Arc::new(mailboxes));
         for &place in mailboxes.keys() {
             let station = Station {
                 place,
                 hops: hops.clone(),
                 mailboxes: mailboxes.clone(),
                 file: (place.0 == 'd').then(|| unnamed_file(dir)).transpose()?,
-                client: served.take_if(|_| place == FIRST),
+                clients: if place == FIRST {
+                    std::mem::take(&mut served)
+                } else {
+                    Vec::new()
+                },
                 ended: HashMap::new(),
             };
             thread::spawn(move || {
@@ -221,8 +237,75 @@ impl Hops {
                     .inspect_err(|error| eprintln!("corqtt-bench: {error:#}"))
             });
         }
-        Ok(client)
+        Ok(clients)
     }
+}
+
+impl Clients {
+    fn ask_steadily(&mut self, rate: f64, for_ns: u64) -> Result<()> {
+        let began_ns = clock::now_ns();
+        for request in 0..(clock::seconds(for_ns) * rate).ceil() as u32 {
+            let due_ns = began_ns + (f64::from(request) / rate * SECOND_NS as f64) as u64;
+            while !self
+                .answers(due_ns.saturating_sub(clock::now_ns()))?
+                .is_empty()
+            {}
+            self.ask(request)?;
+        }
+        Ok(())
+    }
+
+    fn ask_in_turn(&mut self, for_ns: u64) -> Result<()> {
+        let (count, end_ns) = (self.streams.len() as u32, clock::now_ns() + for_ns);
+        (0..count).try_for_each(|request| self.ask(request))?;
+        while clock::now_ns() < end_ns {
+            for request in self.await_answers()? {
+                self.ask(request + count)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self, request: u32) -> Result<()> {
+        self.sent_ns.insert(request, clock::now_ns());
+        let mut stream = &self.streams[request as usize % self.streams.len()];
+        Ok(stream.write_all(&request.to_be_bytes())?)
+    }
+
+    fn await_answers(&mut self) -> Result<Vec<u32>> {
+        let answered = self.answers(STALL_NS)?;
+        ensure!(!answered.is_empty(), "a request got no answer");
+        Ok(answered)
+    }
+
+    /// Waits at most `wait_ns`, and reads one answer of each client that has any.
+    fn answers(&mut self, wait_ns: u64) -> Result<Vec<u32>> {
+        let sockets = self.streams.iter().map(AsFd::as_fd);
+        let ready = readable(sockets, Some(Duration::from_nanos(wait_ns)))?;
+        let mut answered = Vec::new();
+        for at in ready {
+            let mut number = [0; 4];
+            self.streams[at].read_exact(&mut number)?;
+            let request = u32::from_be_bytes(number);
+            let sent_ns = self.sent_ns.remove(&request).context("a second answer")?;
+            self.latency.saturating_record(clock::now_ns() - sent_ns);
+            answered.push(request);
+        }
+        Ok(answered)
+    }
+}
+
+/// Waits until some of `sockets` can be read, and returns their indexes.
+fn readable<'a>(
+    sockets: impl Iterator<Item = BorrowedFd<'a>>,
+    wait: Option<Duration>,
+) -> Result<Vec<usize>> {
+    let mut waited = Vec::from_iter(sockets.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
+    let timeout = wait.map(Timespec::try_from).transpose()?;
+    poll(&mut waited, timeout.as_ref())?;
+    Ok((0..waited.len())
+        .filter(|at| !waited[*at].revents().is_empty())
+        .collect())
 }
 
 fn unnamed_file(dir: &Path) -> Result<File> {
@@ -242,7 +325,7 @@ fn cpu_of_others_ns() -> u64 {
 }
 
 impl Station {
-    /// Runs until the client has gone, or for ever.
+    /// Runs until a client has gone, or for ever.
     fn run(mut self) -> Result<()> {
         let mut buffer = vec![0; 1 << 16];
         while let Some(tokens) = self.receive(&mut buffer)? {
@@ -257,42 +340,40 @@ impl Station {
 
     fn receive(&self, buffer: &mut [u8]) -> Result<Option<Vec<Token>>> {
         let own = &self.mailboxes[&self.place];
-        let socket = self
-            .client
-            .as_ref()
-            .map_or_else(|| own.socket.as_fd(), AsFd::as_fd);
-        let mut waited =
-            [own.wake.as_fd(), socket].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
-        poll(&mut waited, None)?;
-        let [is_woken, is_readable] = waited.map(|fd| !fd.revents().is_empty());
-        if is_woken {
-            rustix::io::read(&own.wake, &mut [0; 8])?;
-        }
-        let mut tokens =
-            std::mem::take(&mut *own.tokens.lock().unwrap_or_else(PoisonError::into_inner));
-        match self.client.as_ref() {
-            _ if !is_readable => {}
-            Some(mut client) => {
-                let length = client.read(buffer)?;
-                if length == 0 {
-                    return Ok(None);
+        let clients = self.clients.iter().map(AsFd::as_fd);
+        let sockets = [own.wake.as_fd(), own.socket.as_fd()]
+            .into_iter()
+            .chain(clients);
+        let mut tokens = Vec::new();
+        for at in readable(sockets, None)? {
+            match at {
+                0 => {
+                    rustix::io::read(&own.wake, &mut [0; 8])?;
+                    tokens.append(&mut own.tokens.lock().unwrap_or_else(PoisonError::into_inner));
                 }
-                for &request in buffer[..length].as_chunks().0 {
-                    tokens.extend(self.hops.stages[0].start(u32::from_be_bytes(request)));
+                1 => loop {
+                    match own.socket.recv(buffer) {
+                        Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                        length => tokens.extend(buffer[..length?].as_chunks::<8>().0),
+                    }
+                },
+                _ => {
+                    let length = (&self.clients[at - 2]).read(buffer)?;
+                    if length == 0 {
+                        return Ok(None);
+                    }
+                    for &request in buffer[..length].as_chunks().0 {
+                        tokens.extend(self.hops.stages[0].start(u32::from_be_bytes(request)));
+                    }
                 }
             }
-            None => loop {
-                match own.socket.recv(buffer) {
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                    length => tokens.extend(buffer[..length?].as_chunks::<8>().0),
-                }
-            },
         }
         Ok(Some(tokens))
     }
 
     fn pass_on(&mut self, tokens: Vec<Token>) -> Result<()> {
-        let (mut onward, mut answers) = (BTreeMap::<Place, Vec<Token>>::new(), Vec::new());
+        let mut onward = BTreeMap::<Place, Vec<Token>>::new();
+        let mut answers = BTreeMap::<usize, Vec<u8>>::new();
         let mut tokens = VecDeque::from(tokens);
         while let Some(bits) = tokens.pop_front().map(u64::from_be_bytes) {
             let (request, path, step) = (
@@ -317,7 +398,10 @@ impl Station {
             if *ended == stages[stage].needed {
                 match stages.get(stage + 1) {
                     Some(next) => tokens.extend(next.start(request)),
-                    None => answers.extend(request.to_be_bytes()),
+                    None => answers
+                        .entry(request as usize % self.clients.len())
+                        .or_default()
+                        .extend(request.to_be_bytes()),
                 }
             }
         }
@@ -335,8 +419,8 @@ impl Station {
                     .send_to(tokens.as_flattened(), to.socket.local_addr()?)?;
             }
         }
-        if let Some(client) = self.client.as_mut().filter(|_| !answers.is_empty()) {
-            client.write_all(&answers)?;
+        for (client, answers) in answers {
+            self.clients[client].write_all(&answers)?;
         }
         Ok(())
     }
@@ -356,7 +440,12 @@ mod tests {
     #[test]
     fn each_request_is_answered_once_after_its_paths() -> Result<()> {
         let hops = parse(&["s0,d0,s0", "s0,l0,l1,s1,d1,s1,l1,l0,s0"], Some(1))?;
-        let outcome = hops.run(&std::env::temp_dir(), 1000.0, SECOND_NS / 50, &[])?;
+        let outcome = hops.run(
+            &std::env::temp_dir(),
+            Load::Rate(1000.0),
+            SECOND_NS / 50,
+            &[],
+        )?;
         assert_eq!(outcome.latency.len(), 20);
         Ok(())
     }
@@ -367,10 +456,23 @@ mod tests {
         let hops = parse(&Vec::from_iter(words.split(' ')), Some(2))?;
         let needed = Vec::from_iter(hops.stages.iter().map(|stage| stage.needed));
         assert_eq!(needed, [1, 2, 1]);
-        let outcome = hops.run(&std::env::temp_dir(), 1000.0, SECOND_NS / 50, &[])?;
+        let outcome = hops.run(
+            &std::env::temp_dir(),
+            Load::Rate(1000.0),
+            SECOND_NS / 50,
+            &[],
+        )?;
         assert_eq!(outcome.latency.len(), 20);
         assert!(parse(&["s0,l0", "then", "l1,l0,s0"], None).is_err());
         assert!(parse(&["s0,d0,s0", "then"], None).is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn each_client_gets_an_answer() -> Result<()> {
+        let load = Load::Clients(NonZeroUsize::new(7).context("7 is not 0")?);
+        let outcome = parse(&["s0,l0,l1,l0,s0"], None)?.run(&std::env::temp_dir(), load, 0, &[])?;
+        assert_eq!(outcome.latency.len(), 7);
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Measures idle connections: the broker's memory per connection, and its CPU time for all of them.
+//! Measures idle connections: the broker's anonymous memory per connection, and its CPU time for all of them.
 
 use std::collections::HashMap;
 use std::thread;
@@ -37,13 +37,16 @@ pub(crate) fn run(endpoint: &Endpoint, idle: &Idle) -> Result<Figures> {
     let run = clock::now_ns() as u32;
     // open one connection first, so that the broker's one-time allocations are not counted
     let first = open(&dial, idle, run, 'f', 1)?;
-    let (rss_before, cpu_before, started_ns) =
-        (broker.rss_bytes()?, broker.cpu_ns()?, clock::now_ns());
+    // a broker accepts clients while its other threads still start
+    thread::sleep(Duration::from_nanos(idle.watch_ns.min(SECOND_NS)));
+    let (bytes_before, cpu_before, started_ns) =
+        (broker.anonymous_bytes()?, broker.cpu_ns()?, clock::now_ns());
     let links = open(&dial, idle, run, 'i', idle.connections)?;
     let (cpu_opened, opened_ns) = (broker.cpu_ns()?, clock::now_ns());
 
     thread::sleep(Duration::from_nanos(idle.watch_ns));
-    let (rss_after, cpu_after, ended_ns) = (broker.rss_bytes()?, broker.cpu_ns()?, clock::now_ns());
+    let (cpu_after, ended_ns) = (broker.cpu_ns()?, clock::now_ns());
+    let (bytes_after, rss_bytes) = (broker.anonymous_bytes()?, broker.rss_bytes()?);
     for link in links.into_iter().chain(first) {
         link.close();
     }
@@ -52,7 +55,7 @@ pub(crate) fn run(endpoint: &Endpoint, idle: &Idle) -> Result<Figures> {
     let mut figures = Figures::default();
     figures.put(
         "rss_bytes_per_connection",
-        (rss_after as f64 - rss_before as f64) / connections,
+        (bytes_after as f64 - bytes_before as f64) / connections,
     );
     figures.put(
         "idle_cpu_percent",
@@ -66,7 +69,7 @@ pub(crate) fn run(endpoint: &Endpoint, idle: &Idle) -> Result<Figures> {
         "connects_per_s",
         connections / clock::seconds(opened_ns - started_ns),
     );
-    figures.put("rss_mib", rss_after as f64 / (1 << 20) as f64);
+    figures.put("rss_mib", rss_bytes as f64 / (1 << 20) as f64);
     Ok(figures)
 }
 

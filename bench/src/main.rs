@@ -183,9 +183,11 @@ fn run_hops(args: &Args) -> Result<bool> {
         anyhow::bail!("hops wants a directory and paths");
     };
     let rate = scenario::rate(args, "rate")?.context("--rate is missing")?;
+    let clients = args.optional("clients")?;
+    let load = clients.map_or(hops::Load::Rate(rate), hops::Load::Clients);
     let for_ns = scenario::seconds_ns(args, "seconds")?;
     let hops = hops::Hops::parse(paths, args.optional("needed")?)?;
-    let outcome = hops.run(Path::new(dir), rate, for_ns, &args.cpus("cpu")?)?;
+    let outcome = hops.run(Path::new(dir), load, for_ns, &args.cpus("cpu")?)?;
     let figures = json!({
         "cpu_us": outcome.cpu_ns_per_request / 1000.0,
         "p50_us": outcome.latency.value_at_quantile(0.5) as f64 / 1000.0,

@@ -9,6 +9,7 @@ import selectors
 import time
 from collections.abc import Iterator, Sequence
 
+from floors import ANSWERED, bare
 from harness import V311, Deadline
 from harness.broker import Broker
 from harness.wire import PUBACK, Wire, ack, publish, take_packet
@@ -58,6 +59,6 @@ def cpu_per_message(rig: Rig, broker: Broker, count: int) -> float:
 def fleet(rig: Rig, count: int) -> Iterator[Timing]:
     seconds = cpu_per_message(rig, rig.broker(), count)
     # A message and its acknowledgement each wake a shard. Half of the messages also go to the reader's shard and back.
-    own, other = (rig.bare(paths, count)["cpu_us"] / 1e6 for paths in ("s0", "s0,t0,s0"))
+    own, other = (bare("hops", rig.folder, path, rate=count, seconds=1)["cpu_us"] / 1e6 for path in (ANSWERED, "s0,t0,s0"))
     floor = ("bare", own + (own + other) / 2)
     yield Timing("CPU: a message a second from each, to a persistent reader", seconds, floor)

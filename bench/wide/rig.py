@@ -2,8 +2,6 @@
 """Starts the brokers and clients of one run of a scenario, and ends them afterwards."""
 
 import contextlib
-import json
-import os
 import shutil
 import subprocess
 import tempfile
@@ -92,12 +90,6 @@ class Rig(contextlib.ExitStack):
 
     def ctl(self, broker: Broker, *words: object, stdin: str = "") -> str:
         return self.command("ctl", url(broker), "--token-file", self.operator.token_file, *words, stdin=stdin)
-
-    def bare(self, paths: str, rate: float, needed: int = 1) -> dict[str, float]:
-        """The figures of `corqtt-bench hops`, which does only the wake-ups, datagrams and syncs along these paths."""
-        flags = [f"--needed={needed}", f"--rate={rate}", "--seconds=1"]
-        command = [os.environ["CORQTT_BENCH"], "hops", str(self.folder), *paths.split(), *flags]
-        return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
     def api(self, broker: Broker) -> Api:
         return bearer(broker, self.operator.token)

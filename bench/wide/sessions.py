@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clients that wait for each answer, which in turn waits for a commit of the store or the cluster."""
 
+import functools
 import os
 import selectors
 import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
 
+from floors import AGREED, ANSWERED, SETTLED, bare
 from harness import V311, Deadline
 from harness.broker import Broker
 from harness.wire import Wire, disconnect, opened, publish, subscribe, unsubscribe
@@ -17,9 +19,6 @@ from wide.scenario import Timing, scenario
 REQUESTS = 3_000
 SYNCS = 200
 VISITS_PER_SECOND = 100
-# For `Rig.bare`: a request that a shard answers itself, and a follower's entry of the main Raft.
-ANSWERED = "s0"
-AGREED = "s0,l0,l1 then l1,d1,l1 l1,l0,d0,l0,l1 l1,l2,d2,l2,l1 then l1,l0,s0 l1,l0,l1 l1,l2,l1"
 
 
 def ask_in_turn(clients: Sequence[Wire], request: Callable[[int, int], bytes]) -> list[float]:
@@ -84,13 +83,28 @@ def commits(rig: Rig, count: int) -> Iterator[Timing]:
     yield per_request("CPU: a message for an offline queue, one in flight each", rig, broker, clients, lambda *_: packet)
 
 
+def on_one_node_and_three(
+    rig: Rig, after_entry: str
+) -> Iterator[tuple[str, Rig, Sequence[Broker], Callable[..., dict[str, float]]]]:
+    """Only one of them runs at a time. The function gives the floor; in a cluster, its request takes `after_entry` last."""
+    for where, paths, needed in (("one node", ANSWERED, 1), ("three nodes", f"{AGREED} then {after_entry}", 2)):
+        with Rig(rig.program) as own:
+            nodes = [own.broker()] if paths == ANSWERED else own.three_nodes()
+            yield where, own, nodes, functools.partial(bare, "hops", own.folder, *paths.split(), needed=needed, seconds=1)
+
+
 @scenario(100, "clients")
 def routes(rig: Rig, count: int) -> Iterator[Timing]:
-    def suback(nodes: Sequence[Broker]) -> float:
-        clients = [rig.client(nodes[number % len(nodes)]) for number in range(count)]
-        return statistics.median(ask_in_turn(clients, lambda client, turn: subscribe(V311, 1, (f"plant/{client}/{turn}", 1))))
+    def suback(clients: Sequence[Wire], level: str) -> float:
+        return statistics.median(ask_in_turn(clients, lambda client, turn: subscribe(V311, 1, (f"{level}/{client}/{turn}", 1))))
 
-    yield Timing("SUBACK for new filters, on three nodes", suback(rig.three_nodes()), ("one node", suback([rig.broker()])))
+    for where, own, nodes, floor in on_one_node_and_three(rig, SETTLED):
+        clients = [own.client(nodes[number % len(nodes)]) for number in range(count)]
+        # a cluster spaces its entries after a burst of connects
+        suback(clients, "first")
+        yield Timing(
+            f"SUBACK for new filters, on {where}", suback(clients, "plant"), ("bare", floor(clients=count)["p50_us"] / 1e6)
+        )
 
 
 @scenario(100, "devices")
@@ -103,11 +117,8 @@ def visits(rig: Rig, count: int) -> Iterator[Timing]:
             wire.close()
             time.sleep(max(0, began + (number + 1) / VISITS_PER_SECOND - time.perf_counter()))
 
-    for where, start, paths, needed in (
-        ("one node", lambda: [rig.broker()], ANSWERED, 1),
-        ("three nodes", rig.three_nodes, AGREED, 2),
-    ):
-        visit_all(nodes := start())
-        seconds = cpu_seconds(nodes, lambda nodes=nodes: visit_all(nodes)) / count
-        floor = ("bare", rig.bare(paths, VISITS_PER_SECOND, needed)["cpu_us"] / 1e6)
-        yield Timing(f"CPU: a persistent client returns and leaves, on {where}", seconds, floor)
+    for where, _, nodes, floor in on_one_node_and_three(rig, "l0,s0"):
+        visit_all(nodes)
+        seconds = cpu_seconds(nodes, functools.partial(visit_all, nodes)) / count
+        least = floor(rate=VISITS_PER_SECOND)["cpu_us"] / 1e6
+        yield Timing(f"CPU: a persistent client returns and leaves, on {where}", seconds, ("bare", least))
