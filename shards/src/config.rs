@@ -90,7 +90,7 @@ impl Listener {
 #[derive(Debug)]
 pub struct Certificates {
     terms: RwLock<Arc<Terms>>,
-    list_reloads: AtomicU64,
+    revoking_reloads: AtomicU64,
 }
 
 impl Certificates {
@@ -99,7 +99,7 @@ impl Certificates {
     pub const fn new(terms: Arc<Terms>) -> Self {
         Self {
             terms: RwLock::new(terms),
-            list_reloads: AtomicU64::new(0),
+            revoking_reloads: AtomicU64::new(0),
         }
     }
 
@@ -109,17 +109,17 @@ impl Certificates {
         read_lock(&self.terms).clone()
     }
 
-    /// Replaces the settings for new connections. Open connections keep theirs, but are checked against its revocation lists.
+    /// Replaces the settings for new connections. Open connections keep theirs, but their certificates are checked again.
     pub fn exchange(&self, terms: Arc<Terms>) {
-        let has_lists = terms.revocations.is_some();
+        let may_revoke = terms.revocations.is_some();
         *write_lock(&self.terms) = terms;
-        self.list_reloads
-            .fetch_add(has_lists.into(), Ordering::Release);
+        self.revoking_reloads
+            .fetch_add(may_revoke.into(), Ordering::Release);
     }
 
-    /// How often settings with revocation lists have replaced the earlier ones.
-    pub(crate) fn list_reloads(&self) -> u64 {
-        self.list_reloads.load(Ordering::Acquire)
+    /// How often settings that may revoke a certificate have replaced the earlier ones.
+    pub(crate) fn revoking_reloads(&self) -> u64 {
+        self.revoking_reloads.load(Ordering::Acquire)
     }
 }
 

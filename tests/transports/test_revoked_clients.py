@@ -17,9 +17,9 @@ NOT_AUTHORIZED = 0x87
 
 
 class Site:
-    """The root has issued `kept`, `lost`, and the CA `sub` with its client `below`."""
+    """The root has issued `kept`, `lost`, and the CA `sub` with its client `below`. Two more roots have a client each."""
 
-    def __init__(self, spawn, folder, stack, transport, trusted=("ca",)):
+    def __init__(self, spawn, folder, stack, transport, trusted=("ca",), has_lists=True):
         self.root, self.stack, self.transport = Authority(folder), stack, transport
         self.root.issue_server()
         for name in ("kept", "lost"):
@@ -29,8 +29,12 @@ class Site:
         if "sub" not in trusted:
             sub.join("below", "below", "sub")
         sub.revoke(file="sub-crl.pem")
+        Authority(folder, "other", "other").issue_client("of-other")
+        Authority(folder, file="namesake").issue_client("of-namesake")
         block = listener(transport, self.root)
-        block["tls"] |= {"ca-cert": str(self.root.join("trusted", *trusted)), "crl": str(self.write_lists())}
+        block["tls"]["ca-cert"] = str(self.root.join("trusted", *trusted))
+        if has_lists:
+            block["tls"]["crl"] = str(self.write_lists())
         self.broker = spawn(listeners=[(transport, block), ("tcp", listener("tcp"))][:: -1 if transport == "quic" else 1], shards=2)
 
     def write_lists(self, *revoked):
@@ -40,6 +44,14 @@ class Site:
     def revoke(self, *names):
         mark = self.broker.log_mark()
         self.write_lists(*names)
+        self.reload(mark)
+
+    def trust(self, *names):
+        mark = self.broker.log_mark()
+        self.root.join("trusted", *names)
+        self.reload(mark)
+
+    def reload(self, mark):
         self.broker.reload()
         self.broker.await_line("certificates read again", since=mark)
 
@@ -110,3 +122,21 @@ def test_a_handshake_from_before_the_reload_admits_no_connect_after_it(site, tra
     connected.expect_refused(NOT_AUTHORIZED)
     waiting.send(connect(V5, unique("late")))
     assert waiting.expect(CONNACK).reason == NOT_AUTHORIZED
+
+
+@pytest.mark.parametrize("transport", ["tls", pytest.param("quic", marks=pytest.mark.full)])
+def test_only_the_clients_of_a_removed_authority_are_disconnected(site, transport):
+    site = site(transport, ["ca", "other", "namesake"], False)
+    kept, of_other, of_namesake = (site.log_in(name) for name in ("kept", "of-other", "of-namesake"))
+    waiting = site.open("of-other")
+    site.trust("ca", "namesake")
+    of_other.expect_refused(NOT_AUTHORIZED)
+    site.broker.await_line("the certificate no longer counts", "ca-cert")
+    of_namesake.expect_alive()
+
+    site.trust("ca")
+    waiting.send(connect(V5, unique("late")))
+    assert waiting.expect(CONNACK).reason == NOT_AUTHORIZED
+    of_namesake.expect_refused(NOT_AUTHORIZED)
+    kept.expect_alive()
+    site.log_in("kept").expect_alive()

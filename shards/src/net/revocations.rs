@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! When the connections are checked against revocation lists that were read again.
+//! When the connections are checked against the CAs and revocation lists that were read again.
 
 /// One pass over the connections runs at a time. A reload during a pass leads to another.
 #[derive(Debug, Default)]

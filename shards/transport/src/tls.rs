@@ -46,7 +46,7 @@ pub struct Terms {
     pub config: Arc<ServerConfig>,
     /// The verifier of client certificates, if the listener asks for them. The same verifier as in `config`.
     pub clients: Option<Arc<dyn ClientCertVerifier>>,
-    /// `None` if the listener has no revocation lists.
+    /// `None` if the listener has no revocation lists, and no reload has removed a certificate from its `ca-cert`.
     pub revocations: Option<Arc<dyn RevocationCheck>>,
 }
 

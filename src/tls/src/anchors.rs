@@ -5,6 +5,7 @@
 //! would ignore a CA's path length, and every keyUsage.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,9 @@ use x509_parser::certificate::X509Certificate;
 
 use super::issuers;
 use super::revocation::{Revocations, Status};
+
+/// How many subjects of removed anchors are remembered. With that many, every chain is verified again.
+const REMOVED_MAX: usize = 4096;
 
 /// Why a path with valid signatures admits no client.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +60,8 @@ pub(super) struct Anchors {
     scopes: Vec<(CertificateDer<'static>, Scope)>,
     /// The subjects of the revoked anchors.
     revoked: Vec<Vec<u8>>,
+    /// The subjects of the anchors that any reload has removed. A connection may be older than several reloads.
+    removed: BTreeSet<Vec<u8>>,
     revocations: Option<Revocations>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -95,9 +101,33 @@ impl Anchors {
             roots,
             scopes,
             revoked,
+            removed: BTreeSet::new(),
             revocations,
             algorithms,
         }
+    }
+
+    /// These anchors as the successors of the `earlier` ones, whose clients may still be connected.
+    pub(super) fn replacing(mut self, earlier: Option<&Self>) -> Self {
+        let Some(earlier) = earlier else {
+            return self;
+        };
+        let kept = BTreeSet::from_iter(self.scopes.iter().map(|(der, _)| &der[..]));
+        let subjects = (earlier.scopes.iter())
+            .filter(|(der, _)| !kept.contains(&der[..]))
+            .filter_map(|(der, _)| Some(issuers::parse(der)?.subject().as_raw().to_vec()));
+        self.removed.clone_from(&earlier.removed);
+        for subject in subjects {
+            if self.removed.len() < REMOVED_MAX {
+                self.removed.insert(subject);
+            }
+        }
+        self
+    }
+
+    /// Whether a chain that an earlier handshake has admitted may no longer count.
+    pub(super) fn may_revoke(&self) -> bool {
+        self.revocations.is_some() || !self.removed.is_empty()
     }
 
     /// Verifies a client's chain.
@@ -187,19 +217,20 @@ impl Anchors {
 
 impl RevocationCheck for Anchors {
     fn revocation(&self, chain: &[CertificateDer<'_>], wall_ms: u64) -> Option<&'static str> {
-        let revocations = self.revocations.as_ref()?;
         let is_suspect = |certificate: &X509Certificate<'_>| {
             let issuer = certificate.issuer().as_raw();
-            revocations.mentions(certificate) || self.revoked.iter().any(|ca| ca == issuer)
+            (self.revocations.as_ref()).is_some_and(|lists| lists.mentions(certificate))
+                || self.revoked.iter().any(|ca| ca == issuer)
+                || self.removed.contains(issuer)
+                || self.removed.len() == REMOVED_MAX
         };
         chain.iter().filter_map(issuers::parse).find(is_suspect)?;
-        // the list may be a namesake's, or the chain may have another path
+        // the list or the removed anchor may be a namesake's, or the chain may have another path
         let (own, intermediates) = chain.split_first()?;
         let now = UnixTime::since_unix_epoch(Duration::from_millis(wall_ms));
         let fault = self.verify(own, intermediates, now).err()?;
-        // a chain that has expired meanwhile has no path at all
         Some(fault.map_or(
-            "it or a CA above it is revoked; issue a new one",
+            "ca-cert no longer vouches for it, or its chain has expired; issue a new one",
             Fault::cause,
         ))
     }

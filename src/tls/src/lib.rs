@@ -82,12 +82,16 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(provider)
 });
 
-/// Builds a listener's TLS configuration from its files. Session tickets issued under the `earlier` configuration stay
-/// valid.
+/// Builds a listener's TLS configuration from its files, with the anchors of its `ca-cert`. Session tickets issued under the
+/// `earlier` configuration stay valid.
 ///
 /// # Errors
 /// When a file is unreadable or invalid, or does not match the others. The error names the file and the next step.
-fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<Terms> {
+fn terms(
+    settings: &TlsSettings,
+    earlier: Option<&Terms>,
+    earlier_anchors: Option<&Anchors>,
+) -> anyhow::Result<(Terms, Option<Arc<Anchors>>)> {
     let provider = PROVIDER.clone();
     let (own, key) = chain_and_key(&settings.server_cert, &settings.server_key)?;
     let intermediates = match &settings.server_chain {
@@ -107,12 +111,14 @@ fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<Term
         Some(authorities) => Some(client_verifier(
             authorities,
             settings.crl.as_deref(),
+            earlier_anchors,
             &provider,
         )?),
         None => None,
     };
-    let revocations = (clients.as_ref().filter(|_| settings.crl.is_some()))
-        .map(|clients| clients.1.clone() as Arc<dyn RevocationCheck>);
+    let anchors = clients.as_ref().map(|clients| clients.1.clone());
+    let revocations = (anchors.clone().filter(|anchors| anchors.may_revoke()))
+        .map(|anchors| anchors as Arc<dyn RevocationCheck>);
     let clients = clients.map(|clients| Arc::new(clients) as Arc<dyn ClientCertVerifier>);
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
     let builder = match &clients {
@@ -127,11 +133,12 @@ fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<Term
     config.send_tls13_tickets = TICKETS;
     config.max_fragment_size = settings.record_bytes_max.map(max_fragment_size);
     expiry::record_chain(&settings.server_cert, &chain);
-    Ok(Terms {
+    let terms = Terms {
         config: Arc::new(config),
         clients,
         revocations,
-    })
+    };
+    Ok((terms, anchors))
 }
 
 /// Measures how long the key takes to sign one handshake. `None` if it cannot sign one.
@@ -157,6 +164,7 @@ fn signature(key: &PrivateKeyDer<'static>, provider: &CryptoProvider) -> Option<
 fn client_verifier(
     authorities: &Path,
     revoked: Option<&Path>,
+    earlier: Option<&Anchors>,
     provider: &Arc<CryptoProvider>,
 ) -> anyhow::Result<ShortChainVerifier> {
     let certificates = pem::certificates(authorities)?;
@@ -180,7 +188,8 @@ fn client_verifier(
         }
         None => None,
     };
-    let anchors = Anchors::new(roots.clone(), &certificates, revocations, algorithms);
+    let anchors =
+        Anchors::new(roots.clone(), &certificates, revocations, algorithms).replacing(earlier);
     let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
     let inner = builder.build().with_context(|| {
         format!(

@@ -2,12 +2,14 @@
 //! One listener's TLS certificates, and the files that they are reloaded from.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use corqtt_port::locks::lock;
 use corqtt_settings::TlsSettings;
 use corqtt_settings::reload::Outcome;
 use corqtt_shards::Certificates;
 
+use super::anchors::Anchors;
 use super::terms;
 
 /// Clones share the certificates.
@@ -16,17 +18,20 @@ pub struct ListenerCertificates {
     listener: String,
     files: TlsSettings,
     certificates: Arc<Certificates>,
+    /// Those of the current `ca-cert`, from which a reload learns what was removed.
+    anchors: Arc<Mutex<Option<Arc<Anchors>>>>,
 }
 
 impl ListenerCertificates {
     /// # Errors
     /// When a file is unreadable or invalid, or does not match the others.
     pub fn read(listener: &str, files: &TlsSettings) -> anyhow::Result<Self> {
-        let terms = terms(files, None)?;
+        let (terms, anchors) = terms(files, None, None)?;
         Ok(Self {
             listener: listener.to_owned(),
             files: files.clone(),
             certificates: Arc::new(Certificates::new(Arc::new(terms))),
+            anchors: Arc::new(Mutex::new(anchors)),
         })
     }
 
@@ -43,9 +48,11 @@ impl ListenerCertificates {
 
     /// Reads the files again. A bad file leaves all the old ones in force.
     pub fn reload(&self) -> Outcome {
+        let mut anchors = lock(&self.anchors);
         let (what, earlier) = ("certificates", self.certificates.current());
-        match terms(&self.files, Some(&earlier)) {
-            Ok(terms) => {
+        match terms(&self.files, Some(&earlier), anchors.as_deref()) {
+            Ok((terms, current)) => {
+                *anchors = current;
                 self.certificates.exchange(Arc::new(terms));
                 Outcome::taken_over(what, &self.listener)
             }

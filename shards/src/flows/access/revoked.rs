@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Ends the connections whose client certificate a reload has revoked.
+//! Ends the connections whose client certificate a reload has revoked, by a list or by removing its anchor from `ca-cert`.
 //!
 //! A pass covers the connections that have sent their CONNECT. An earlier one may be in its handshake or on its way to another
 //! shard, so each CONNECT is checked too.
@@ -18,11 +18,11 @@ const STEP_SLOTS: usize = 512;
 const STEP_NS: u64 = 200_000;
 
 impl Shard {
-    /// Begins a pass if a listener has read its revocation lists again.
+    /// Begins a pass if a listener has read files again that may revoke a certificate.
     pub(crate) fn watch_revocations(&mut self) {
         let listeners = self.config.listeners.iter();
         let certificates = listeners.filter_map(|listener| listener.certificates.as_ref());
-        let reloads = certificates.map(|each| each.list_reloads()).sum();
+        let reloads = certificates.map(|each| each.revoking_reloads()).sum();
         if self.connections.revocation_pass_mut().begin_after(reloads) {
             self.jobs.push(Job::Revocations(0));
         }
@@ -46,7 +46,7 @@ impl Shard {
         self.connections.revocation_pass_mut().end();
     }
 
-    /// The cause, if the listener's current lists revoke the certificate of this connection.
+    /// The cause, if the listener's current files revoke the certificate of this connection.
     pub(crate) fn revocation(&self, slot: ConnectionSlot) -> Option<Box<str>> {
         let connection = &self.connections[slot];
         let transport = &connection.layers.as_ref()?.transport;
