@@ -18,6 +18,7 @@ def test_limits_and_the_log(migration):
         "max_packet_size 4000\nmessage_size_limit 3000\npersistent_client_expiration 2w\nretain_available false\nsys_interval 5\n"
         "log_type warning\nlog_type error\nlog_dest syslog\nallow_anonymous true\n"
         "listener 1883 ::1\nmax_qos 1\nmax_connections 7\nlistener 8080\nprotocol websockets\nsocket_domain ipv4\n"
+        "global_max_connections 20\n"
     )
     capabilities = {
         "maximum-qos": 1,
@@ -36,7 +37,7 @@ def test_limits_and_the_log(migration):
                 {"kind": "tcp", "address": "[::1]:1883", "max-connections": 7},
                 {"kind": "ws", "address": "0.0.0.0:8080"},
             ],
-            "limits": {"queue-messages": 50, "queue-bytes": 9000, "memory-max": 99000000},
+            "limits": {"queue-messages": 50, "queue-bytes": 9000, "memory-max": 99000000, "connections": 20},
             "options": {
                 "mosquitto-sys-topics": True,
                 "overlapping-subscriptions": "copy-per-identifier",

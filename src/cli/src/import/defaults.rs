@@ -15,7 +15,7 @@ const ROWS: &[(&str, &str)] = &[
     ("max_queued_messages max_queued_bytes", "a queue holds more than 1,000 messages"),
     ("", "a full queue drops its oldest messages instead of new ones, and a bridge's refuses publishers; see queue-full"),
     ("max_inflight_messages", "a client may have 8,192 messages in flight instead of 20; set maximum-inflight for very slow ones"),
-    ("max_connections", "connections are limited by the number of open files, less a reserve"),
+    ("max_connections global_max_connections", "connections are limited by the number of open files, less a reserve"),
     ("memory_limit", "memory-max follows from the memory of the machine or container"),
     ("check_retain_source", "a retained message stays when its publisher loses access"),
     ("", "a client id that belongs to another user is refused, and so is a subscription without any readable topic"),

@@ -140,6 +140,11 @@ pub(super) fn limits(
         "mqtt.limits.memory-max",
         section.number("memory_limit", 0..=i64::MAX)?,
     );
+    let connections = section.number("global_max_connections", -1..=i64::MAX)?;
+    settings.set_some(
+        "mqtt.limits.connections",
+        connections.filter(|&max| max > 0),
+    );
 
     let inflight = section.number("max_inflight_messages", 0..=65_535)?;
     let expiry = section.last("persistent_client_expiration");

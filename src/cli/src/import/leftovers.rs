@@ -67,7 +67,7 @@ const ROWS: &[(&str, &[&str], Loss, &str)] = &[
     ("use_subject_as_username", OFF, ExposesListener, "corqtt takes only the common name; change to use_identity_as_username"),
     ("tls_engine* tls_keyform", &["pem"], ExposesListener, "corqtt has no OpenSSL engines; put the key into a file"),
     ("disable_client_cert_date_checks", OFF, Doubtful, "corqtt refuses expired certificates; renew them, and remove the line"),
-    ("global_max_clients global_max_connections", &["-1"], Doubtful, "corqtt's limits apply; see docs/limits.md, and remove the line"),
+    ("global_max_clients", &["-1", "0"], Doubtful, "corqtt limits connections, not sessions; change to global_max_connections, or remove the line"),
     ("allow_zero_length_clientid", ON, Doubtful, "corqtt assigns an id to a client without one; remove the line to accept that"),
 
     ("certfile keyfile cafile capath tls_version require_certificate use_identity_as_username", OFF, Harmless,
