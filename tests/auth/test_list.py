@@ -43,6 +43,12 @@ def test_rules_fall_through_the_entries_to_the_source(open_site):
         assert [may_publish(client, topic) for topic in topics] == expected
 
 
+def test_a_deny_covers_the_topics_below_it(open_site):
+    site = open_site(blacklist={"acl": [{"filters": {"secret": DENY}}]})
+    ann = site.connect(site.user({"#": BOTH}))
+    assert [may_publish(ann, topic) for topic in ("secret/x", "secrets")] == [False, True]
+
+
 def test_the_sample_keeps_sys_for_ops(open_site):
     site = open_site(blacklist=sample("blacklist"))
     assert site.connect(site.user(name="ops")).subscribe("$SYS/#") == [0]

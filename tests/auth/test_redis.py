@@ -67,6 +67,7 @@ def test_only_the_named_authority_is_trusted(open_site):
 @pytest.mark.parametrize("prefix_match", [False, True])
 def test_prefix_match_makes_a_rule_cover_the_topics_below_it(open_site, redis, prefix_match):
     site = open_site(redis, {"prefix-match": prefix_match})
+    assert may_publish(site.connect(site.user({"own": BOTH})), "own/x") == prefix_match
     assert may_publish(site.connect(site.user({"#": BOTH, "secret": DENY})), "secret/x") != prefix_match
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A rule in a server that cannot be read is never skipped."""
+"""The rules in a server fail closed: none is skipped, and none allows more than it did in comqtt."""
 
 import contextlib
 
@@ -7,7 +7,7 @@ import pytest
 
 from auth.deployment import may_publish
 from auth.service import Reply
-from auth.sources import BOTH, DENY, HttpSource, each
+from auth.sources import BOTH, DENY, READ, WRITE, HttpSource, each
 from harness import unique
 
 
@@ -22,6 +22,19 @@ def test_a_deny_that_is_no_topic_filter_fails_closed(open_site, sources, name):
     assert door_and_hall(site, site.user({"#": BOTH, "door/#": DENY})) == (False, True)
     for written in ("door/# ", "door#", ""):
         assert not may_publish(site.connect(site.user({"#": BOTH, written: DENY})), "door/open"), written
+
+
+@pytest.mark.parametrize("name", each("redis", "postgresql", "http"))
+def test_what_a_rule_forbids_is_forbidden_below_it(open_site, sources, name):
+    site = open_site(sources(name))
+    admin = site.connect(site.user({"#": BOTH}))
+    ann = site.connect(site.user({"#": BOTH, "secret": DENY, "secret/a": BOTH, "news": READ, "inbox": WRITE}))
+    topics = ("secret/x", "secret/a", "secret/a/x", "news/x", "inbox/x", "secrets")
+    assert [topic for topic in topics if may_publish(ann, topic)] == ["secret/a", "inbox/x", "secrets"]
+    ann.subscribe("#")
+    for topic in ("secret/x", "inbox/x", "news/x"):
+        admin.publish(topic, qos=1)
+    assert ann.receive().topic == "news/x"
 
 
 def test_redis(open_site, sources):

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use corqtt_port::auth::Identity;
 use corqtt_settings::SettingsError;
 use corqtt_settings::side_file::{self, Block};
-use corqtt_topics::acl::{Matching, Rules};
+use corqtt_topics::acl::Rules;
 
 use super::file_rules::{Warnings, read_rules};
+use super::source::COMQTT_MATCHING;
 
 #[derive(Default)]
 pub(super) struct List {
@@ -79,7 +80,7 @@ impl List {
             let rules = read_rules(entry.take("filters"), path, &mut warnings);
             list.rules.push(RulesEntry {
                 clients: Selector::read(&mut entry),
-                rules: (!rules.is_empty()).then(|| Arc::new(Rules::new(rules, Matching::Longest))),
+                rules: (!rules.is_empty()).then(|| Arc::new(Rules::new(rules, COMQTT_MATCHING))),
             });
         }
         list.warnings = warnings.into_lines();

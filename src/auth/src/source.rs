@@ -275,11 +275,16 @@ fn text_or(block: &mut Block<'_>, key: &'static str, default: &str) -> String {
     block.take(key).text().unwrap_or_else(|| default.to_owned())
 }
 
+/// The default for the sources that comqtt has too. There a rule covers the topics below it, and rules that were written for
+/// comqtt must not allow more here.
+pub(super) const COMQTT_MATCHING: Matching = Matching::LongestRefusingBelow;
+
 /// Reads `prefix-match`.
-fn read_matching(root: &mut Block<'_>) -> Matching {
+fn read_matching(root: &mut Block<'_>, default: Matching) -> Matching {
     match root.take("prefix-match").bool() {
         Some(true) => Matching::LongestPrefix,
-        Some(false) | None => Matching::Longest,
+        Some(false) => Matching::Longest,
+        None => default,
     }
 }
 

@@ -13,6 +13,9 @@ pub enum Matching {
     Longest,
     /// As `Longest`, and a rule also matches all topics below it (`prefix-match`).
     LongestPrefix,
+    /// As `Longest`, and a rule also refuses below it what it refuses on its own topics, unless a longer rule matches there.
+    /// This suits rules that may have been written for either of the two above.
+    LongestRefusingBelow,
     /// As in mosquitto: a `deny` wins, otherwise any rule that allows the action. Patterns count only if no other rule decides.
     /// A leading wildcard matches no `$` topic, and a subscription is granted if a part of it may be read.
     Mosquitto,

@@ -137,7 +137,7 @@ impl Rules {
             };
             let is_best = best.is_none_or(|(_, best)| rank > best);
             if (is_best || rule.overrules_longer)
-                && self.relates(rule, Relation::Covers, subject, names)
+                && self.relates(rule, Relation::Covers, subject, names, action)
             {
                 may_be_overruled |= rule.overrules_longer;
                 if is_best {
@@ -155,8 +155,8 @@ impl Rules {
     /// The `Deny` that wins over `longest`, or over another rule of that length, among those that cover `subject`.
     #[inline(never)]
     fn overruling(&self, longest: &Rule, subject: &str, names: Names<'_>) -> Option<&Rule> {
-        let covers = |rule: &Rule| self.relates(rule, Relation::Covers, subject, names);
         let covers_below = self.matching == Matching::LongestPrefix;
+        let covers = |rule: &Rule| rule.is(Relation::Covers, subject, names, covers_below);
         let mut found = None;
         self.for_candidates(subject, |deny| {
             if found.is_some() || !deny.overrules_longer || !covers(deny) {
@@ -187,7 +187,7 @@ impl Rules {
         self.rules.iter().find(|rule| {
             rule.permission().allows(Action::Read) == allows
                 && (rule.overrules_longer || self.rank(rule, Action::Read) > to_beat)
-                && self.relates(rule, Relation::Overlaps, filter, names)
+                && self.relates(rule, Relation::Overlaps, filter, names, Action::Read)
         })
     }
 
@@ -198,19 +198,32 @@ impl Rules {
         match self.matching {
             _ if rule.is_malformed() && denies => Some((usize::MAX, true)),
             _ if rule.is_malformed() && !refuses => None,
-            Matching::Longest | Matching::LongestPrefix => Some((rule.filter().len(), refuses)),
+            Matching::Longest | Matching::LongestPrefix | Matching::LongestRefusingBelow => {
+                Some((rule.filter().len(), refuses))
+            }
             Matching::Mosquitto if refuses && !denies => None,
             Matching::Mosquitto => Some((usize::from(!rule.is_pattern()), refuses)),
         }
     }
 
-    fn relates(&self, rule: &Rule, relation: Relation, subject: &str, names: Names<'_>) -> bool {
+    fn relates(
+        &self,
+        rule: &Rule,
+        relation: Relation,
+        subject: &str,
+        names: Names<'_>,
+        action: Action,
+    ) -> bool {
         if self.matching == Matching::Mosquitto
             && subject.starts_with('$') != rule.filter().starts_with('$')
         {
             return false;
         }
-        let covers_below = self.matching == Matching::LongestPrefix;
+        let covers_below = match self.matching {
+            Matching::LongestPrefix => true,
+            Matching::LongestRefusingBelow => !rule.permission().allows(action),
+            Matching::Longest | Matching::Mosquitto => false,
+        };
         rule.is(relation, subject, names, covers_below)
     }
 

@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use self::answer::Answer;
 use self::connections::Connections;
-use super::{Account, Failure, Logins, Lookup, Source, read_matching};
+use super::{Account, COMQTT_MATCHING, Failure, Logins, Lookup, Source, read_matching};
 use crate::fingerprint::Fingerprint;
 use crate::password::Stored;
 use crate::refusal::Refusal;
@@ -98,7 +98,7 @@ impl Http {
             has_extra_fields: root.take("extra-fields").bool().unwrap_or(false),
             allows_204: root.take("allow-204").bool().unwrap_or(false),
             tenant_field: root.take("tenant-field").text(),
-            matching: read_matching(root),
+            matching: read_matching(root, COMQTT_MATCHING),
             connections: connections.ok()?,
         })
     }

@@ -102,7 +102,7 @@ impl Jwt {
         if root.has_key("tenant-claim") && !root.has("tenant-claim") {
             root.refuse("tenant-claim has no value; name the claim, or remove the key if clients have no tenants");
         }
-        let matching = read_matching(root);
+        let matching = read_matching(root, Matching::Longest);
         let roles = TokenRoles::read(root, file, matching, located);
         Some(Self(Arc::new(Terms {
             audiences,

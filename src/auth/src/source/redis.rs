@@ -16,7 +16,8 @@ use serde_json::Value;
 use super::patience::Patience;
 use super::stored_rules::{self, Members, StoredRule};
 use super::{
-    Account, Accounts, Failure, Forbidden, Logins, Lookup, Source, read_matching, text_or,
+    Account, Accounts, COMQTT_MATCHING, Failure, Forbidden, Logins, Lookup, Source, read_matching,
+    text_or,
 };
 use crate::password::Scheme;
 
@@ -55,7 +56,7 @@ impl Redis {
             acl_prefix: text_or(root, "acl-prefix", "comqtt:acl"),
             tenant_field: root.take("tenant-field").text(),
             scheme: Scheme::read(root, Scheme::Unnamed),
-            matching: read_matching(root),
+            matching: read_matching(root, COMQTT_MATCHING),
             connection: Multiplexed::new(connector.ok()?, Patience::new(timeout).base()),
         })
     }

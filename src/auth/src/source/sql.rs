@@ -26,7 +26,8 @@ pub(super) use corqtt_tls::database::{SslMode, Tls, TlsFiles};
 
 use super::stored_rules::{self, DENY, StoredRule};
 use super::{
-    Account, Accounts, Failure, Forbidden, Logins, Lookup, Source, read_matching, text_or,
+    Account, Accounts, COMQTT_MATCHING, Failure, Forbidden, Logins, Lookup, Source, read_matching,
+    text_or,
 };
 use crate::password::{Scheme, Stored};
 
@@ -126,7 +127,7 @@ impl<D: Database> Sql<D> {
             users,
             rules,
             scheme: Scheme::read(&mut auth, Scheme::Unnamed),
-            matching: read_matching(root),
+            matching: read_matching(root, COMQTT_MATCHING),
         }
     }
 

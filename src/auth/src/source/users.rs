@@ -44,7 +44,7 @@ impl Users {
         located: &mut Vec<String>,
     ) -> Self {
         let scheme = Scheme::read(root, Scheme::Auto);
-        let mut matching = read_matching(root);
+        let mut matching = read_matching(root, Matching::Longest);
         let [users, passwords, acl] =
             ["users", "mosquitto-passwords", "mosquitto-acl"].map(|key| root.take(key));
         if users.is_present() && (passwords.is_present() || acl.is_present()) {
