@@ -266,3 +266,50 @@ fn compiled_rules_agree_with_the_model_and_only_an_own_rule_gains_access() {
         "{allowed}, {unjudged}, {lost}, {gained}"
     );
 }
+
+#[test]
+fn refusing_below_allows_only_what_is_allowed_both_with_and_without_prefixes() {
+    let (mut allowed, mut lost, mut unjudged) = (0, 0, 0);
+    for seed in 0..600 {
+        let mut random = Random(seed);
+        let case = Case {
+            matching: Matching::LongestRefusingBelow,
+            list: Plain::new(),
+            common: Plain::new(),
+            ..Case::new(&mut random)
+        };
+        let (acl, names) = (case.compile(), case.names);
+        let filter = random.levels(&["a", "ann", "+"], true);
+        let levels: Vec<String> = filter.split('/').map(Into::into).collect();
+        for _ in 0..40 {
+            let topic = random.levels(&["a", "a", "ann", "", "c1", "z"], false);
+            for (action, bit) in [(Action::Read, 1), (Action::Write, 2)] {
+                let mut exact = matches(&case.own, Matching::Longest, &topic, names);
+                let below = matches(&case.own, Matching::LongestPrefix, &topic, names);
+                let is_exactly_allowed = documented(&exact, Matching::Longest, bit) == Some(true);
+                let is_allowed_by_prefix = by_length(&below, Matching::Longest, bit) == Some(true);
+                exact.extend(below.into_iter().filter(|rule| rule.access & bit == 0));
+                let expected =
+                    is_exactly_allowed && by_length(&exact, Matching::Longest, bit) == Some(true);
+                let is_allowed = acl.judge(action, &topic, names).allowed;
+                assert_eq!(is_allowed, expected, "seed {seed}: {topic}");
+                assert!(!is_allowed || is_allowed_by_prefix, "seed {seed}: {topic}");
+                allowed += u32::from(is_allowed);
+                lost += u32::from(is_exactly_allowed && !is_allowed);
+            }
+            if acl.reads_all_of(&filter, names)
+                && covers(&levels, &Vec::from_iter(topic.split('/')))
+            {
+                assert!(
+                    acl.judge(Action::Read, &topic, names).allowed,
+                    "seed {seed}: {topic} by {filter}"
+                );
+                unjudged += 1;
+            }
+        }
+    }
+    assert!(
+        allowed > 1000 && lost > 100 && unjudged > 50,
+        "{allowed}, {lost}, {unjudged}"
+    );
+}
