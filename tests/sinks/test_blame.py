@@ -66,6 +66,23 @@ def test_all_wait_while_the_table_is_at_fault(start, new_table, fault):
     until(site.report, lambda report: not report["problems"], "the problem has ended")
 
 
+def test_a_missing_partition_is_the_fault_only_of_a_row_from_another_time(start, new_table):
+    table, now = new_table(), int(time.time())
+    partition = (
+        f"CREATE TABLE {table.name}_{{0}} PARTITION OF {table.name} FOR VALUES FROM (to_timestamp({{0}})) TO (to_timestamp({{1}}))"
+    )
+    table.create(f"CREATE TABLE {table.name} (at timestamptz) PARTITION BY RANGE (at); {partition.format(now - 9000, now - 600)}")
+    site = start(table.sink({"at": "payload as epoch-s"}))
+    flood(site.broker, [*numbers(now, now + 10), b"%d" % (now - 700)])
+    site.await_problem("create that partition")
+    table.server.sql(partition.format(now - 600, now + 600))
+    site.drain()
+    assert (table.count(), site.letters()) == (11, [])
+    flood(site.broker, [b"7", b"%d" % now])
+    site.drain()
+    assert (table.count(), [letter["payload"] for letter in site.letters()]) == (12, ["7"])
+
+
 def test_a_refused_message_waits_for_a_later_one(start, new_table):
     table = new_table("n int CHECK (n >= 0)")
     site = start(table.sink(VALUE))

@@ -55,6 +55,10 @@ impl Encoded {
         self.len() > before
     }
 
+    pub(crate) fn entry_index(&self, at: usize) -> usize {
+        self.ends[at].1
+    }
+
     pub(crate) fn range(&self, at: usize) -> Range<usize> {
         at.checked_sub(1).map_or(0, |before| self.ends[before].0)..self.ends[at].0
     }

@@ -61,6 +61,7 @@ impl Insert<'_> {
         let mut search = rows.encoded.search(batch, attempt);
         // its first request is the whole batch, which was sent already
         search.next_request();
+        let mut first = 0;
         loop {
             let before = match outcome {
                 Ok(stored) => {
@@ -76,6 +77,13 @@ impl Insert<'_> {
                     let Some(reply) = error.as_db_error().filter(|reply| !is_passing(reply)) else {
                         return Err(advise(error));
                     };
+                    // a late row that an older partition accepts is no evidence against the rows of the present
+                    if sent == 1 && lacks_partition(reply) && rows.are_timely(first) {
+                        let why = shown(reply.message(), 300);
+                        return Err(Failure::NotNow(format!(
+                            "{why}; create that partition, or a default one"
+                        )));
+                    }
                     let line = line_of(reply).filter(|_| self.has_one_row_each);
                     let culprit = line.and_then(|line| line.checked_sub(1));
                     // a limit is reached at some line, which need not be the one at fault
@@ -90,7 +98,7 @@ impl Insert<'_> {
                 rows.encoded.end(&search.into_waiting());
                 return connection.query(before).await.map(drop);
             };
-            sent = messages.len() as u64;
+            (first, sent) = (messages[0], messages.len() as u64);
             let part = iter::once(rows.of(messages));
             outcome = connection.wait(self.send(before, &statement, part)).await?;
         }
@@ -139,6 +147,11 @@ impl Insert<'_> {
 pub(super) fn is_passing(reply: &DbError) -> bool {
     let code = reply.code().code();
     PASSING.iter().any(|start| code.starts_with(start)) && !is_over_limit(reply)
+}
+
+/// A constraint or a trigger can give the same SQLSTATE, and the message depends on the server's language.
+fn lacks_partition(reply: &DbError) -> bool {
+    *reply.code() == SqlState::CHECK_VIOLATION && reply.routine() == Some("ExecFindPartition")
 }
 
 /// Whether a statement has exceeded a configured limit, such as TimescaleDB's on the rows that it may decompress.

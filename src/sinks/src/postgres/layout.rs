@@ -2,6 +2,7 @@
 //! A sink's columns with the types of its table, and its rows in the format of their statement.
 
 use std::io::Write;
+use std::time::Duration;
 
 use corqtt_settings::sinks::{Cast, Column, DEFAULT_COLUMNS, PostgresTarget, Source};
 use jiff::tz::TimeZone;
@@ -9,6 +10,9 @@ use jiff::tz::TimeZone;
 use super::field::{Field, Kind};
 use super::names::{literal, table_name};
 use crate::reading::Reading;
+
+/// How far a row's time may be from its message's arrival to count as the present.
+const TIMELY: Duration = Duration::from_hours(1);
 
 /// The table's columns, each as its name, its base type, whether a row needs it, its type's category, its type in SQL,
 /// [`equal_nulls`], and whether row-level security applies to the sink. A trigger may fill any column.
@@ -225,6 +229,22 @@ impl Layout {
             );
         }
         Ok(())
+    }
+
+    /// Whether the row has a value near its message's arrival in each column of times.
+    pub(super) fn is_timely(&self, reading: &mut Reading<'_>) -> bool {
+        let (local, arrived_ns) = (reading.local(&self.zone), reading.stamp.at_ns);
+        self.columns.iter().all(|(column, kind)| {
+            let distance_max = match kind {
+                Kind::Timestamp => TIMELY,
+                Kind::Date => TIMELY + Duration::from_hours(24),
+                _ => return true,
+            };
+            let time = (reading.value(column)).and_then(|value| value.plain()?.time(local));
+            time.is_ok_and(|time| {
+                time.as_nanosecond().abs_diff(arrived_ns.into()) <= distance_max.as_nanos()
+            })
+        })
     }
 
     /// Returns the row's size. After an error, `out` ends with a part of the row.

@@ -50,6 +50,18 @@ impl<'a> Rows<'a> {
         parts.collect::<Vec<_>>().concat().into()
     }
 
+    /// Whether all rows of this message are [timely](Layout::is_timely).
+    pub(super) fn are_timely(&self, message: usize) -> bool {
+        let (entry, mut all) = (&self.batch[self.encoded.entry_index(message)], true);
+        let rows = entry.stamp().and_then(|stamp| {
+            select(self.selection, (stamp, entry.payload()), |reading| {
+                all &= self.layout.is_timely(reading);
+                Ok(0)
+            })
+        });
+        rows.is_ok() && all
+    }
+
     /// Encodes further rows, and returns them.
     pub(super) fn next_chunk(&mut self) -> Option<Bytes> {
         let (start, first) = (self.bytes.len(), self.encoded.staged.taken);
