@@ -136,6 +136,23 @@ def test_a_member_whose_rules_forbid_a_job_does_not_use_it_up(own_site, closing,
     assert dropped(site.nodes, "not-authorized") == 0
 
 
+def test_a_qos_0_message_goes_to_a_member_that_may_read_it(own_site, closing, tmp_path):
+    rules = {"root": {"#": 3}, "limited": {"jobs/#": 1, "jobs/secret": 0}}
+    users = {name: {"password": name, "acl": acl} for name, acl in rules.items()}
+    (tmp_path / "users.yml").write_text(yaml.safe_dump({"password-hash": 0, "users": users}))
+    site = own_site({"auth": {"way": 1, "datasource": 5, "conf-path": str(tmp_path / "users.yml")}})
+    crew = closing(Crew(site.nodes, root="jobs"))
+    for _ in range(12):
+        crew.hire(user="limited")
+    publishers = [crew.publisher(node, "root") for node in site.nodes]
+    crew.publish(30, via=publishers, qos=0, key=lambda _: "secret")
+    crew.until(lambda: dropped(site.nodes, "not-authorized") == 30, "what no member may read is counted once")
+    reader = crew.hire(user="root")
+    numbers = crew.publish(90, via=publishers, qos=0, key=lambda _: "secret")
+    crew.await_done(numbers)
+    assert sorted(reader.done) == numbers
+
+
 @pytest.mark.parametrize("clean", [False, True], ids=["persistent", "clean"])
 def test_what_a_member_leaves_returns_to_the_head_of_the_backlog_in_order(crew, clean):
     leaver = crew.hire(HANGS, clean=clean)

@@ -426,6 +426,7 @@ fn publish_of(
                 serial: entry.serial,
                 only: entry.only.map(Into::into),
                 is_accepted: entry.flags & ACCEPTED != 0,
+                ..Label::default()
             })
         }),
         topic,

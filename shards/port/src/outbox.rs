@@ -48,6 +48,7 @@ impl OutboxEntry {
             serial: self.serial,
             only: self.only.clone(),
             is_accepted,
+            ..Label::default()
         };
         let groups = self.groups.iter().map(|group| &**group);
         Item::Publish(Publish {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corqtt_codec::{Message, MessageId, MessageRef, Payload, QoS, TopicName};
-use corqtt_topics::{Cursor, Interest, ShardId, Stamp, Stamped};
+use corqtt_topics::{Cursor, Interest, ShardId, Stamp, Stamped, StreamSet};
 
 use crate::ConnectionKey;
 
@@ -126,6 +126,8 @@ pub struct Label {
     pub only: Option<Arc<str>>,
     /// A refusal can no longer be reported, because the publisher has its acknowledgement or no publisher waits.
     pub is_accepted: bool,
+    /// The shards of this node whose members may not read a shared group's QoS 0 message. Peers are not told.
+    pub passed_over: StreamSet,
 }
 
 impl Label {

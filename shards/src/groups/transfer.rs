@@ -46,9 +46,9 @@ impl Address {
         }
         only.extend(segment.into_iter().flat_map(|name| [SEGMENT_MARKER, name]));
         Arc::new(Label {
-            serial: None,
             only: Some(only.into()),
             is_accepted: true,
+            ..Label::default()
         })
     }
 

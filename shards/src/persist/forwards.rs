@@ -76,6 +76,7 @@ impl Forwards {
             serial: intent.take_will_id().map(Serial::of_will),
             only: intent.only.clone(),
             is_accepted: true,
+            ..Label::default()
         };
         self.restored.push(Forward {
             waiter: None,

@@ -110,9 +110,9 @@ impl Shard {
     /// message follows the routes like any other, so it also finds a session that is moving again.
     pub(crate) fn relay(&mut self, client_id: &Arc<str>, until: u64, message: &Arc<Message>) {
         let label = Label {
-            serial: None,
             only: Some(client_id.clone()),
             is_accepted: true,
+            ..Label::default()
         };
         let mut routed = Routed {
             moves: Move::ToAnyMember,

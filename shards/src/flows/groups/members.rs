@@ -82,7 +82,7 @@ impl Shard {
     }
 
     #[inline(never)]
-    fn rules_allow(&self, session: SessionSlot, topic: &str) -> bool {
+    pub(crate) fn rules_allow(&self, session: SessionSlot, topic: &str) -> bool {
         let Rules::Acl(acl) = self.access.rules(session) else {
             return true;
         };

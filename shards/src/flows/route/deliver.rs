@@ -105,13 +105,17 @@ impl Shard {
         filter: &Arc<str>,
         may_be_persistent: bool,
         outgoing: &mut Outgoing<'_>,
+        publisher: Publisher,
         routed: &mut Routed,
     ) {
         let member = Member {
             session: SessionSlot::of(client),
             subscription,
         };
-        if !self.admit_to_group(member, filter, may_be_persistent, outgoing, routed) {
+        let is_taken = self.admit_to_group(member, filter, may_be_persistent, outgoing, routed)
+            || self.access.judges_deliveries(member.session)
+                && self.pass_to_reader(client, filter, outgoing, publisher, routed);
+        if !is_taken {
             self.deliver_to_own_queue(member, filter, outgoing, routed);
         }
     }

@@ -1,11 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Chooses the node, the shard and the member for a shared group's message, by the numbers of members.
 
-use corqtt_port::routes::PASSED_ON_MAX;
+use std::sync::Arc;
+
+use corqtt_codec::QoS;
+use corqtt_port::routes::{Label, PASSED_ON_MAX};
 use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Choice, ClientKey, Publisher, ShardId, StreamSet};
 use smallvec::SmallVec;
 
+use crate::groups::group::Member;
 use crate::routed::{Destination, FormerCopy, Move, Routed};
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
@@ -158,7 +162,7 @@ impl Shard {
             Some(Choice::Local { client, sub, .. }) => {
                 let view = self.router.topics().group(full_filter);
                 let filter = view.map_or_else(|| full_filter.into(), |view| view.filter().clone());
-                self.deliver_to_member((client, sub), &filter, true, outgoing, routed);
+                self.deliver_to_member((client, sub), &filter, true, outgoing, publisher, routed);
                 true
             }
             Some(Choice::Shard {
@@ -169,6 +173,74 @@ impl Shard {
             }
             None => false,
         }
+    }
+
+    /// Passes a QoS 0 message on if the `chosen` member may not read it: to a member of this shard that may, or else to another
+    /// shard or node. Returns false if the message stays with the chosen member.
+    #[inline(never)]
+    pub(super) fn pass_to_reader(
+        &mut self,
+        chosen: ClientKey,
+        filter: &Arc<str>,
+        outgoing: &mut Outgoing<'_>,
+        publisher: Publisher,
+        routed: &mut Routed,
+    ) -> bool {
+        let (topic, here) = (outgoing.message().topic, StreamSet::of(self.me));
+        if outgoing.message().qos > QoS::AtMostOnce
+            || self.rules_allow(SessionSlot::of(chosen), topic.as_str())
+        {
+            return false;
+        }
+        let mut except = vec![chosen];
+        while except.len() < PASSED_OVER_MAX
+            && let Some(Choice::Local {
+                client,
+                sub,
+                online: true,
+            }) = (self.router.topics_mut())
+                .choose_member_among(filter, publisher, topic, &except, here)
+        {
+            self.budget.spend(1);
+            let session = SessionSlot::of(client);
+            if !self.has_ended(client) && self.rules_allow(session, topic.as_str()) {
+                let member = Member {
+                    session,
+                    subscription: sub,
+                };
+                self.deliver_to_own_queue(member, filter, outgoing, routed);
+                return true;
+            }
+            except.push(client);
+        }
+        let passed_over = (routed.label.as_ref()).map_or(here, |label| label.passed_over | here);
+        let online = self.router.topics().online_streams(filter);
+        let may_leave =
+            routed.passed_on <= PASSED_ON_MAX && !corqtt_topics::is_node_local(topic.as_str());
+        let shard = ((online & self.config.local_shards()) - passed_over)
+            .iter()
+            .next();
+        let Some(to) = shard.or_else(|| self.next_peer(online).filter(|_| may_leave)) else {
+            return false;
+        };
+        let mut passed = Routed {
+            passed_on: routed.passed_on,
+            label: Some(Arc::new(Label {
+                passed_over,
+                ..Label::default()
+            })),
+            ..Routed::default()
+        };
+        self.send_to_group(to, false, filter, outgoing, publisher, &mut passed);
+        true
+    }
+
+    /// The linked peer in `among` that follows this node in the ring of their ids, so that a message visits each node in turn.
+    fn next_peer(&self, among: StreamSet) -> Option<ShardId> {
+        let replica = self.cluster.replica();
+        let (peers, nodes) = (among & replica.linked_streams(), replica.nodes());
+        let distance = |stream: &ShardId| Some(nodes.behind(*stream)?.wrapping_sub(nodes.own()));
+        peers.iter().min_by_key(distance)
     }
 
     /// Chooses a shard or peer in `among` for a shared group's message, and sends the message there unless the choice is

@@ -337,6 +337,7 @@ impl Shard {
                         &group.filter,
                         may_be_persistent,
                         outgoing,
+                        publisher,
                         routed,
                     );
                 }
