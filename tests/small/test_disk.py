@@ -161,7 +161,7 @@ def test_a_deleted_store_is_noticed(spawn, tmp_path, store):
     shutil.rmtree(tmp_path / "store")
     assert_serves_what_needs_no_store(broker, name, "was deleted")
     device.close()
-    eventually(lambda: retained(broker, "state"), {}.__eq__, "the will takes the outdated value away")
+    eventually(lambda: retained(broker, "state"), {"state": b"off"}.__eq__, "the will replaces the value")
 
 
 @pytest.mark.full

@@ -2,11 +2,13 @@
 """At the edge of `store-bytes`: what would have to be kept is refused until messages were taken away."""
 
 import os
+import socket
 
 import pytest
 
 from harness import V5, V311, Deadline, unique
 from harness.redis import store_flags
+from harness.transport import LOOPBACK
 from harness.wire import disconnect, opened, persistent, publish
 
 LIMIT = 4 << 20
@@ -90,3 +92,37 @@ def test_a_full_store_refuses_what_it_would_have_to_keep_and_nothing_else(spawn,
     sleeper, _ = opened(broker, version, name, **persistent(version))
     assert sleeper.expect_message().payload == b"again"
     broker.stop()
+
+
+@pytest.fixture
+def silent_port():
+    with socket.create_server((LOOPBACK, 0)) as server:
+        yield server.getsockname()[1]
+
+
+def test_what_a_full_store_refuses_reaches_no_subscriber(spawn, tmp_path, silent_port):
+    if os.environ.get("CORQTT_TEST_DOUBLES"):
+        pytest.skip("the doubles keep nothing")
+    target = {"url": f"postgresql://sink@{LOOPBACK}:{silent_port}/readings", "table": "readings"}
+    sinks = [{"name": "readings", "topics": ["t/sink"], "postgresql": target}]
+    conf = str({"mqtt": {"limits": {"store-bytes": LIMIT}}, "sinks": sinks})
+    broker = spawn(conf=conf, arguments=store_flags("fjall", tmp_path / "store"), shards=3)
+    for topic_filter in ("filler", "t/session", "$share/workers/t/group"):
+        away, _ = opened(broker, V5, unique("w"), **persistent(V5))
+        away.subscribe(topic_filter, 2)
+        away.send(disconnect(V5))
+        away.expect_closed()
+    fill(broker, "filler")
+    live, _ = opened(broker, V5)
+    live.subscribe("t/#", 2)
+    # some of these are on the shards of the stored sessions
+    for number in range(9):
+        publisher, _ = opened(broker, V5, f"publisher-{number}")
+        while publisher.publish("filler", b"until its shard knows", qos=1).reason == 0:
+            pass
+        for qos in (1, 2):
+            for topic in ("t/session", "t/group", "t/sink"):
+                assert publisher.publish(topic, b"refused", qos=qos).reason == 0x97, topic
+            assert publisher.publish("t/retained", b"refused", qos=qos, retain=True).reason == 0x97
+            assert publisher.publish("t/live", b"passes", qos=qos).reason == 0
+            assert live.expect_message().payload == b"passes"

@@ -183,6 +183,19 @@ def test_a_full_store_admits_a_clean_session_and_counts_its_will(start: Start) -
         deadline.pause()
 
 
+def test_a_will_replaces_its_topics_value_in_a_full_store(start: Start) -> None:
+    conf = f"mqtt: {{limits: {{store-bytes: {LIMIT}}}}}"
+    broker = start(conf=conf, shards=3)
+    devices = fleet(broker, "status", 12)
+    sleeper(broker, "filler")
+    fill(broker, "filler")
+    for device in devices.values():
+        device.close()
+    await_status(broker, "status/+", devices, b"offline")
+    broker.stop()
+    await_status(start(conf=conf), "status/+", devices, b"offline")
+
+
 @pytest.mark.full
 def test_a_disk_that_hangs_admits_a_clean_session_after_connect_timeout(start: Start, tmp_path: Path) -> None:
     stall = tmp_path / "stall"

@@ -41,7 +41,7 @@ impl Exchange {
     pub(crate) fn blank_fenced_wills(&self, peer: NodeId, batch: &mut Batch) {
         let copy_of = |item: &Item| match item {
             Item::Publish(publish) => fenceable(publish).map(|name| (name, publish.index)),
-            Item::Interest(_) | Item::Retain(..) => None,
+            Item::Interest(_) | Item::Retain { .. } => None,
         };
         let copies: Vec<(u64, u64)> = batch.items.iter().filter_map(copy_of).collect();
         let Some(tables) = self.tables.get().filter(|_| !copies.is_empty()) else {

@@ -48,7 +48,12 @@ pub enum Item {
     /// A message for the receiver's subscribers. Acknowledged when it is durable for the persistent sessions among them.
     Publish(Publish),
     /// A message for the receiver to retain. An empty payload deletes the topic's retained message.
-    Retain(Arc<Message>, Stamp),
+    Retain {
+        message: Arc<Message>,
+        stamp: Stamp,
+        /// It is a will, or another message that nobody would send again.
+        is_will: bool,
+    },
 }
 
 /// A message on its way to a shard or a peer.

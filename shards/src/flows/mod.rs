@@ -136,6 +136,7 @@ pub(crate) mod route {
     pub(crate) mod completion;
     pub(crate) mod deliver;
     pub(crate) mod fan_out;
+    pub(crate) mod full_store;
     pub(crate) mod groups;
     pub(crate) mod inbound;
     pub(crate) mod matching;

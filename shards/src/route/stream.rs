@@ -256,7 +256,7 @@ impl Stream {
     fn push(&mut self, me: ShardId, item: Item) -> u64 {
         self.shared_bytes += match &item {
             Item::Publish(publish) => publish.large.as_ref().map_or(0, bytes::Bytes::len),
-            Item::Retain(message, _) => message.size(),
+            Item::Retain { message, .. } => message.size(),
             Item::Interest(_) => 0,
         };
         self.batch(me).items.push(item);
@@ -269,10 +269,21 @@ impl Stream {
         self.last_interest = self.push(me, Item::Interest(interest));
     }
 
-    pub(crate) fn push_retain(&mut self, me: ShardId, message: Arc<Message>, stamp: Stamp) -> u64 {
+    pub(crate) fn push_retain(
+        &mut self,
+        me: ShardId,
+        message: Arc<Message>,
+        stamp: Stamp,
+        is_will: bool,
+    ) -> u64 {
         self.batch(me).is_awaited = true;
         self.retains = true;
-        self.last_retain = self.push(me, Item::Retain(message, stamp));
+        let item = Item::Retain {
+            message,
+            stamp,
+            is_will,
+        };
+        self.last_retain = self.push(me, item);
         self.last_retain
     }
 
@@ -379,7 +390,7 @@ impl Stream {
     fn last(&mut self) -> Option<&mut Publish> {
         match self.batch.as_mut()?.items.last_mut()? {
             Item::Publish(publish) => Some(publish),
-            Item::Interest(_) | Item::Retain(..) => None,
+            Item::Interest(_) | Item::Retain { .. } => None,
         }
     }
 

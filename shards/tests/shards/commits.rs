@@ -1398,8 +1398,15 @@ fn a_message_that_waited_for_its_record_says_what_it_is_retained_as() {
 #[test]
 fn who_is_refused_does_not_wait_for_what_the_store_has_not_kept() {
     let store = Recording::default();
-    let broker = store.broker(2, |_| {});
-    let _away = subscriber(&broker, &on_shard(0, "away"), "t");
+    let broker = store.broker(2, |config| {
+        config.mqtt.session.queue_full = QueueFull::Reject;
+        config.mqtt.session.queue_messages_max = 1;
+    });
+    let mut away = subscriber(&broker, &on_shard(0, "away"), "t");
+    away.send(&[0xE0, 0]);
+    away.expect_end();
+    let is_left = |op: &Op| matches!(op, Op::Left { .. });
+    store.await_that(|batches| batches.iter().flatten().any(is_left));
     let mut waiting = broker.client(&on_shard(1, "waiting"));
     let mut refused = broker.client(&on_shard(1, "refused"));
     store.hold(true);
@@ -1409,7 +1416,6 @@ fn who_is_refused_does_not_wait_for_what_the_store_has_not_kept() {
             .last()
             .is_some_and(|ops| count(ops, is_enqueued) == 1)
     });
-    broker.inboxes[0].push(ToShard::Store(StoreAnswer::Full(true)));
     refused.send(&publish_bytes(0x32, "t", 2, b"x"));
     refused.expect_end();
     expect_silence(&mut waiting);
@@ -1462,6 +1468,8 @@ fn what_others_have_is_not_refused_by_a_shard_whose_store_has_no_room() {
         let ops = batches.iter().flat_map(|ops| of(ops, &id));
         assert_eq!(count(&ops.collect::<Vec<_>>(), is_enqueued), 1);
     }
+    publisher.send(&publish_bytes(0x32, "t", 2, b"x"));
+    assert_eq!(publisher.packet(), (0x40, vec![0, 2]));
 }
 
 /// CONNECT of 3.1.1 with a will for the topic `gone`.
@@ -1749,6 +1757,14 @@ fn what_is_too_long_for_the_keys_of_a_store_is_refused() {
     }
 }
 
+const fn to_retain(message: Arc<Message>, stamp: Stamp) -> Item {
+    Item::Retain {
+        message,
+        stamp,
+        is_will: false,
+    }
+}
+
 /// A message to retain; an empty one clears.
 fn retained(topic: &str, payload: &'static [u8]) -> Arc<Message> {
     Arc::new(Message {
@@ -1768,9 +1784,9 @@ fn the_store_hears_of_a_retained_message_only_if_it_is_the_newest() {
     let at = |time| Stamp { time, origin: 0 };
     let newest = retained("t", b"newest");
     let items = vec![
-        Item::Retain(newest.clone(), at(2)),
-        Item::Retain(retained("t", b"older"), at(1)),
-        Item::Retain(retained("t", b""), at(1)),
+        to_retain(newest.clone(), at(2)),
+        to_retain(retained("t", b"older"), at(1)),
+        to_retain(retained("t", b""), at(1)),
     ];
     let batch = routes::Batch {
         items,
@@ -1788,7 +1804,7 @@ fn no_message_of_a_node_is_kept_before_the_store_has_the_whole_batch() {
     store.hold(true);
     let (broker, end) = store.member();
     let stamp = Stamp { time: 1, origin: 0 };
-    let items = ["a", "b", "c"].map(|topic| Item::Retain(retained(topic, b"x"), stamp));
+    let items = ["a", "b", "c"].map(|topic| to_retain(retained(topic, b"x"), stamp));
     broker.inboxes[0].push(ToShard::Batch(routes::Batch {
         items: items.into(),
         ..routes::Batch::new(ShardId(2), 1)

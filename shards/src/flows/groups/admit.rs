@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corqtt_codec::{EXPIRES_AT_ONCE, MessageRef, QoS};
 use corqtt_port::routes::{TRANSFER, named_segment};
 use corqtt_session::Outgoing;
-use corqtt_topics::{GroupView, Publisher, ShardId};
+use corqtt_topics::{Choice, GroupHit, GroupView, Publisher, ShardId};
 
 use super::lend::Waiting;
 use crate::groups::group::{Group, Member};
@@ -43,6 +43,16 @@ impl Shard {
     pub(super) fn is_group_persistent(&self, filter: &str) -> bool {
         let view = self.router.topics().group(filter);
         view.is_some_and(GroupView::is_persistent) || self.groups.is_declared(filter)
+    }
+
+    /// Whether a new message for the group needs this node's store.
+    pub(crate) fn stores_for_group(&mut self, group: &GroupHit, message: &MessageRef<'_>) -> bool {
+        if self.is_ordered_group(&group.filter) && may_wait(message) {
+            return self.stores_for_home(&group.filter);
+        }
+        let is_for_peer = matches!(group.choice, Choice::Shard { shard, .. }
+            if self.config.is_node(shard) && self.reachable().contains(shard));
+        !is_for_peer && self.is_group_persistent(&group.filter)
     }
 
     /// Takes a message for which routing has `chosen` a member of this shard. Returns false if it is for that member's own queue.

@@ -205,6 +205,14 @@ impl Shard {
         true
     }
 
+    /// Whether a new job needs this node's store: for its home, or to wait for one.
+    pub(super) fn stores_for_home(&mut self, filter: &str) -> bool {
+        let sending = self.find_home(filter);
+        let stores = sending.matches.is_empty() || self.has_stored_subscriber(&sending.matches);
+        self.groups.put_sending(sending);
+        stores
+    }
+
     /// Takes a job that has come for a home which is not here. An empty home may end while a job is on its way, and be founded
     /// again on any node. That home's owner pulls the job.
     #[cold]

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, QoS, TopicName};
+use corqtt_port::routes::Label;
 use corqtt_session::{Cause, DropReason, Outgoing};
 use corqtt_topics::{Publisher, ShardId, Stamp};
 
@@ -42,16 +43,7 @@ impl Shard {
         routed: &mut Routed,
     ) -> Option<Stamp> {
         self.outbound.begin_retained();
-        let mut message = outgoing.share();
-        if routed.is_move()
-            && self.persistence.is_full()
-            && self.config.nodes == 0
-            && !corqtt_topics::is_node_local(&message.topic)
-        {
-            // the store refuses a will's value, and the value before it would say that the client is online
-            self.metrics.count_drop(DropReason::StoreFull);
-            message = cleared(message);
-        }
+        let (message, is_will) = (outgoing.share(), routed.is_move());
         let mut stamp = stamp
             .or_else(|| self.presence_stamp(SessionSlot::of(publisher.client?), &message))
             .unwrap_or_else(|| self.cluster.replica().stamp());
@@ -73,7 +65,7 @@ impl Shard {
         }
         let is_sure = self.reserve_retained(&message);
         if shard == usize::from(self.me.0) {
-            if self.retain_here(message, stamp) {
+            if self.retain_here(message, stamp, is_will) {
                 if self.persistence.has_store() {
                     routed.add_write();
                 }
@@ -87,7 +79,8 @@ impl Shard {
             }
         } else {
             let qos = message.qos;
-            let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
+            let item =
+                self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp, is_will);
             if !is_sure {
                 let copies = self.access.tenancy().copies();
                 copies.defer(ShardId(shard as u8), item, outgoing.share(), stamp);
@@ -123,6 +116,7 @@ impl Shard {
         self.outbound.begin_retained();
         self.cluster.replica().saw(stamp);
         let mut message = outgoing.share();
+        let is_will = routed.label.as_deref().and_then(Label::will).is_some();
         let has_expired = |at_ms| at_ms <= self.now.wall_ms;
         if message.expires_at_ms.is_some_and(has_expired) {
             // an expired message still removes the one that it replaced
@@ -131,39 +125,45 @@ impl Shard {
         let shard = self.retained_shard(&message.topic);
         self.node.holders.add(ShardId(shard as u8), &message.topic);
         if shard == usize::from(self.me.0) {
-            let is_retained = self.retain_here(message, stamp);
+            let is_retained = self.retain_here(message, stamp, is_will);
             routed.stored |= is_retained && self.persistence.has_store();
         } else {
-            let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
+            let item =
+                self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp, is_will);
             routed.awaited.push((shard as u8, item));
             routed.retained_copies.insert(ShardId(shard as u8));
         }
     }
 
     /// Retains a message on this shard. Returns false if a limit or the store has no room for it.
-    pub(crate) fn retain_here(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
-        let birth = self
-            .is_reserved_for_births(&message.topic)
-            .then(|| message.clone());
-        let is_retained = self.retain_within_limits(message, stamp);
-        if let Some(birth) = birth.filter(|_| !is_retained) {
-            // the copy of an earlier birth would give a host the wrong metrics
-            self.retain_within_limits(cleared(birth), stamp);
+    pub(crate) fn retain_here(
+        &mut self,
+        message: Arc<Message>,
+        stamp: Stamp,
+        is_will: bool,
+    ) -> bool {
+        // an earlier birth would give a host the wrong metrics, and the value before a will says that its client is online
+        let outdates = self.is_reserved_for_births(&message.topic)
+            || is_will && self.persistence.is_full() && self.config.nodes == 0;
+        let outdating = outdates.then(|| message.clone());
+        let is_retained = self.retain_within_limits(message, stamp, is_will);
+        if let Some(message) = outdating.filter(|_| !is_retained) {
+            self.retain_within_limits(cleared(message), stamp, is_will);
         }
         is_retained
     }
 
-    /// Whether the store takes a retained message. That of a node without a majority counts as full, but a will must still
-    /// replace its client's `online`.
-    fn store_takes_retained(&self, message: &Message) -> bool {
+    /// Whether the store takes a retained message. A full store lets a will replace its client's `online`. That of a node
+    /// without a majority only counts as full, and takes any replacement.
+    fn store_takes_retained(&self, message: &Message, is_will: bool) -> bool {
         let topic = TopicName::trusted(&message.topic);
         self.persistence.has_room_for_retained()
-            || self.fence.is_cut_off()
+            || (is_will || self.fence.is_cut_off())
                 && self.persistence.batch().has_room_for_retained()
                 && self.retained.get(topic, self.now.wall_ms).is_some()
     }
 
-    fn retain_within_limits(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
+    fn retain_within_limits(&mut self, message: Arc<Message>, stamp: Stamp, is_will: bool) -> bool {
         self.budget.spend(RETAIN_WORK);
         let is_node_local = corqtt_topics::is_node_local(&message.topic);
         let is_limited = self.is_retaining_limited(&message);
@@ -181,7 +181,8 @@ impl Shard {
         }
         // `$SYS` messages are not stored, because they are published again after a restart
         let is_stored = self.persistence.has_store() && !is_node_local;
-        if is_stored && !message.payload.is_empty() && !self.store_takes_retained(&message) {
+        if is_stored && !message.payload.is_empty() && !self.store_takes_retained(&message, is_will)
+        {
             self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }

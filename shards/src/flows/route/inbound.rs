@@ -83,10 +83,14 @@ impl Shard {
                     self.router.topics_mut().apply_interest(from, interest);
                     self.groups.handle_interest(interest);
                 }
-                Item::Retain(message, stamp) => {
+                Item::Retain {
+                    message,
+                    stamp,
+                    is_will,
+                } => {
                     self.inbound.writes(from).add_retained();
                     self.outbound.note_retained_from(from);
-                    if !self.retain_here(message.clone(), *stamp) {
+                    if !self.retain_here(message.clone(), *stamp, *is_will) {
                         let number = batch.first + index as u64;
                         self.inbound.refuse(from, number);
                     }
@@ -177,7 +181,7 @@ impl Shard {
         self.match_forwarded(message, publisher, is_node, &mut matches);
         let options = |shard: &mut Self| Routed {
             receipt: shard.inbound.writes(from).receipt(),
-            ignores_full_store: is_node || first.passed_on > 0,
+            ignores_full_store: is_node || first.passed_on > 0 || shard.was_admitted(first),
             passed_on: first.passed_on + u8::from(is_node),
             index: first.index,
             ..Routed::default()
@@ -441,7 +445,8 @@ impl Shard {
             ignores_full_store: publish.is_owed && publish.has_publisher()
                 || is_node
                 || publish.passed_on > 0
-                || publish.label.is_some(),
+                || publish.label.is_some()
+                || self.was_admitted(publish),
             passed_on: publish.passed_on + u8::from(is_node),
             retained: publish.retained.as_deref().copied(),
             index: publish.index,

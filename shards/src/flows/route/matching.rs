@@ -71,7 +71,10 @@ impl Shard {
         publisher.rng = self.router.random();
         let mut matches = self.router.take_matches();
         self.find_receivers(&message, publisher, source, will, &mut matches);
-        if source != Source::Broker && !self.peers_have_room(message.qos, &matches) {
+        if source != Source::Broker
+            && (self.persistence.is_full() && self.full_store_refuses(&message, &matches)
+                || !self.peers_have_room(message.qos, &matches))
+        {
             self.router.put_matches(matches);
             return Routed::refusal();
         }

@@ -163,7 +163,7 @@ impl Shard {
                 continue;
             }
             if let Some((message, stamp)) = live
-                && !self.retain_here(cleared(message), stamp)
+                && !self.retain_here(cleared(message), stamp, false)
             {
                 self.access.tenancy().ask_for_clean_up();
             }
