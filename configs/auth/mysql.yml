@@ -11,7 +11,7 @@ dsn:
   login-name: corqtt
   login-password:
   charset: utf8mb4
-  #sslmode: verify-full  # required unless the host is loopback
+  sslmode: prefer
   max-open-conns: 20
   max-idle-conns: 5
 

@@ -10,7 +10,7 @@ dsn:
   schema: mqtt  # the database
   login-name: corqtt
   login-password:
-  #sslmode: verify-full  # required unless the host is loopback
+  sslmode: prefer
   max-open-conns: 20
   max-idle-conns: 5
 

@@ -55,15 +55,6 @@ def test_an_authority_needs_a_mode_that_says_whether_it_is_used(report, kind):
     assert report(kind, MODES | {"dsn": dsn | {"sslmode": "prefer"}})[0] == 0
 
 
-@pytest.mark.parametrize("kind", ["mysql", "postgresql"])
-def test_a_database_on_another_machine_needs_a_mode(report, kind):
-    dsn = DSN | {"host": "192.0.2.1"}
-    status, text = report(kind, MODES | {"dsn": dsn})
-    assert status == 1 and all(part in text for part in ("sslmode is required", "verify-full", "prefer")), text
-    assert report(kind, MODES | {"dsn": dsn | {"sslmode": "prefer"}})[0] == 0
-    assert report(kind, MODES | {"dsn": DSN | {"host": "[::1]"}})[0] == 0
-
-
 def test_a_service_needs_no_rules_unless_the_list_has_some(report, tmp_path):
     (tmp_path / "list.yml").write_text("acl: [{filters: {secret: deny}}]")
     keys, with_list = {"auth-mode": 1} | LOGINS, {"blacklist-path": "list.yml"}

@@ -157,7 +157,7 @@ def test_nothing_listens_where_the_settings_name_other_systems(site):
     systems = """
         mqtt: {bridges: [{name: cloud, address: 'mqtt://10.0.0.4:1', topics: [{filter: 'plant/#'}]}]}
         events: {webhooks: [{name: backend, url: 'http://10.0.0.4:2', events: [client.connected]}]}
-        sinks: [{name: archive, topics: ['plant/#'], postgresql: {url: 'postgresql://u@10.0.0.4:3/d?sslmode=prefer'}}]"""
+        sinks: [{name: archive, topics: ['plant/#'], postgresql: {url: 'postgresql://u@10.0.0.4:3/d'}}]"""
     for number in (1, 2, 3):
         site.edit(site.root(number) / "etc/corqtt/cluster.yml", systems)
     site.run("corqtt ctl reload")

@@ -158,8 +158,6 @@ POSTGRES, INFLUX = {"postgresql": {"url": "postgresql://u:hush@h/d"}}, {"influxd
         ({"influxdb": INFLUX["influxdb"] | {"line-protocol": True}, "each": "payload"}, "with line-protocol"),
         (POSTGRES | {"time-zone": "Mars/Base"}, "Mars/Base"),
         ({"postgresql": {"url": "postgresql://u:hush@h/d?sslmode=always"}}, "sslmode is one of"),
-        ({"postgresql": {"url": "postgresql://u:hush@localhost,h/d"}}, "not loopback needs sslmode"),
-        ({"postgresql": {"url": "postgresql://u:hush@localhost/d?hostaddr=192.0.2.1"}}, "not loopback needs sslmode"),
         ({"postgresql": {"url": "postgresql://u:hush@h:x/d"}}, "port"),
         ({"postgresql": {"url": "postgresql://u@h/d", "password-file": "/nowhere"}}, "/nowhere"),
         ({"postgresql": {"url": "postgresql://u@h/d?password=a@hush"}}, "%40"),

@@ -4,7 +4,6 @@
 mod postgres;
 
 use std::io;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,14 +26,6 @@ use x509_parser::parse_x509_certificate;
 pub use self::postgres::{Stream, connect_postgres};
 
 pub const SSL_MODES: &str = "disable, allow, prefer, require, verify-ca or verify-full";
-
-/// Whether `host` is loopback or the folder of a Unix socket. Only such a database gets the unverified `prefer` by default.
-pub fn is_local(host: &str) -> bool {
-    let is_loopback = |ip: IpAddr| ip.to_canonical().is_loopback();
-    host.starts_with('/')
-        || host.eq_ignore_ascii_case("localhost")
-        || host.parse().is_ok_and(is_loopback)
-}
 
 /// From the weakest to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

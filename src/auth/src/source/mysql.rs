@@ -33,7 +33,7 @@ pub(crate) fn read(
     let charset = block
         .take("charset")
         .parse("a character set like utf8mb4", charset);
-    dsn.require_sslmode(&block);
+    Dsn::require_sslmode(&block);
     let mode = block.take("sslmode").parse(MODES, |name| {
         SslMode::parse(name).filter(|mode| *mode != SslMode::Allow)
     });

@@ -43,9 +43,6 @@ pub(crate) fn read(
 ) -> Sql<Postgres> {
     let mut block = root.take("dsn").block();
     let dsn = Dsn::read(&mut block, 5432);
-    if variable("PGSSLMODE").is_none() {
-        dsn.require_sslmode(&block);
-    }
     let mut config = Config::new();
     config
         .host(&dsn.host)
@@ -62,6 +59,9 @@ pub(crate) fn read(
     }
     // left from a MySQL file; comqtt ignores it too
     block.take("charset");
+    if variable("PGSSLMODE").is_none() {
+        Dsn::require_sslmode(&block);
+    }
     let mode = block.take("sslmode").parse(SSL_MODES, SslMode::parse);
     let mode = mode.unwrap_or_else(|| {
         let named = variable("PGSSLMODE").and_then(|name| SslMode::parse(&name));

@@ -10,7 +10,7 @@ use corqtt_settings::sinks::{PostgresTarget, SinkSettings};
 use corqtt_tls::database::{self, SslMode, Tls, TlsFiles};
 use percent_encoding::percent_decode_str;
 use tokio::task::JoinSet;
-use tokio_postgres::config::{Host, TargetSessionAttrs};
+use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, Error};
 
@@ -65,7 +65,6 @@ impl Dialer {
             authorities: settings.ca_cert.clone().or(root),
             identity: settings.identity.clone().or_else(|| chain.zip(key)),
         };
-        let is_mode_chosen = mode.is_some() || files.authorities.is_some();
         let mode = match (mode, &files.authorities) {
             (Some(name), _) => SslMode::parse(&name).with_context(|| {
                 format!("postgresql.url: sslmode is one of {}", database::SSL_MODES)
@@ -99,10 +98,6 @@ impl Dialer {
         if let Some(path) = &target.password_file {
             config.password(read_secret("password-file", path).map_err(anyhow::Error::msg)?);
         }
-        ensure!(
-            is_mode_chosen || is_local(&config),
-            "postgresql.url: a host that is not loopback needs sslmode; write sslmode=verify-full or set tls.ca-cert to verify the database, or write sslmode=prefer not to"
-        );
         if config.get_application_name().is_none() {
             config.application_name("corqtt");
         }
@@ -202,15 +197,6 @@ impl Connection {
              SELECT 1 WHERE CASE current_setting('synchronous_commit') WHEN 'off' \
              THEN set_config('synchronous_commit', 'local', true) END = 'never'"
         )
-    }
-}
-
-fn is_local(config: &Config) -> bool {
-    let is_remote = |host: &Host| matches!(host, Host::Tcp(name) if !database::is_local(name));
-    // a `hostaddr` replaces its host
-    match config.get_hostaddrs() {
-        [] => !config.get_hosts().iter().any(is_remote),
-        addresses => addresses.iter().all(|ip| ip.to_canonical().is_loopback()),
     }
 }
 

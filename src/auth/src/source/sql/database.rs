@@ -103,17 +103,10 @@ impl Dsn {
     pub(crate) const KEEPALIVE: Duration = Duration::from_secs(60);
 
     /// The default of `sslmode` verifies nothing, and a stricter one could lock out a site that works.
-    pub(crate) fn require_sslmode(&self, dsn: &Block<'_>) {
-        let case = if dsn.has("sslmode") {
-            return;
-        } else if dsn.has("sslrootcert") {
-            "with sslrootcert"
-        } else if corqtt_tls::database::is_local(&self.host) {
-            return;
-        } else {
-            "for a host that is not loopback"
-        };
-        dsn.refuse(format_args!("sslmode is required {case}; write verify-full or verify-ca to verify the database, or prefer not to"));
+    pub(crate) fn require_sslmode(dsn: &Block<'_>) {
+        if dsn.has("sslrootcert") && !dsn.has("sslmode") {
+            dsn.refuse("sslmode is required with sslrootcert; write verify-full or verify-ca to verify the database, or prefer not to");
+        }
     }
 
     pub(crate) fn read(dsn: &mut Block<'_>, default_port: u16) -> Self {
