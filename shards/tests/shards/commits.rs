@@ -809,7 +809,8 @@ fn a_connect_without_its_connack_changes_nothing() {
         Op::Session { terms, .. } => Some(terms.expiry_secs),
         _ => None,
     };
-    assert_eq!(store.batches()[before].iter().find_map(expiry), Some(0));
+    // a crash now would leave the session with its former expiry
+    assert_eq!(store.batches()[before].iter().find_map(expiry), Some(600));
     drop(again);
     // the store's answer is still held, so the shard sends no further batch while it notices that `again` has closed
     let mut other = broker.client("other");
@@ -873,28 +874,6 @@ fn a_client_whose_session_is_not_kept_in_time_gets_no_connack() {
     );
     store.hold(false);
     store.answer(&broker);
-}
-
-#[test]
-fn connack_waits_for_the_commit_of_a_shorter_expiry() {
-    let store = Recording::default();
-    let broker = store.broker(1, |_| {});
-    let _earlier = subscriber(&broker, "c", "t");
-    let is_shortened = |op: &Op| matches!(op, Op::Session { terms, .. } if terms.expiry_secs == 0);
-    store.hold_from(is_shortened);
-    let mut client = Client::open(broker.address);
-    client.send(&persistent_connect("c", false, 0, 9));
-    store.await_that(|batches| batches.iter().flatten().any(is_shortened));
-    // a round trip through the shard, after which a CONNACK would have been written
-    drop(broker.client("other"));
-    let stream = client.stream();
-    stream.set_nonblocking(true).expect("the socket is open");
-    assert!(stream.peek(&mut [0]).is_err(), "CONNACK has come early");
-    stream.set_nonblocking(false).expect("the socket is open");
-    store.hold(false);
-    store.answer(&broker);
-    let (kind, body) = client.packet();
-    assert_eq!((kind, &body[..2]), (0x20, &[1, 0][..]));
 }
 
 #[test]

@@ -523,7 +523,11 @@ impl Shard {
 
     /// Stores the session's settings and will from its CONNECT, if it is a stored session. `fresh`: the session is new.
     fn store_session(&mut self, session: SessionSlot, opening: &Opening, fresh: bool) {
-        if !self.store_terms(session, opening.version, opening.session_expiry_secs, fresh) {
+        // a client that never gets its CONNACK must find the session unchanged, so the longer of the old and the new expiry
+        // is stored until CONNACK is sent
+        let state = &self.sessions[session].session;
+        let expiry_secs = opening.session_expiry_secs.max(state.session_expiry_secs());
+        if !self.store_terms(session, opening.version, expiry_secs, fresh) {
             return;
         }
         let will = opening.will.as_deref().map(stored_will);
@@ -714,8 +718,12 @@ impl Shard {
         }
         let expiry_secs = terms.opening.session_expiry_secs;
         let state = &mut self.sessions[session].session;
+        let was_longer = state.session_expiry_secs() > expiry_secs;
         state.open(terms.opening);
         state.begin_pace(terms.keep_alive_secs, self.now);
+        if was_longer {
+            self.store_terms(session, version, expiry_secs, false);
+        }
         if !is_will_announced {
             self.announce_will(session);
         }
