@@ -10,7 +10,7 @@ use corqtt_topics::acl::{Permission, Rule};
 
 use super::Account;
 use crate::file_rules::{Warnings, read_rules};
-use crate::passwd::document::{User, read_tenant};
+use crate::passwd::document::User;
 use crate::password::{Scheme, Stored};
 use crate::roles::Roles;
 
@@ -50,25 +50,16 @@ impl Contents {
     }
 
     pub(super) fn read_user(&mut self, name: &str, user: Field<'_>, scheme: &Scheme, file: &Path) {
-        let (line, mut user) = (user.line(), user.block());
-        let (password, allow) = (user.take("password").text(), user.take("allow").bool());
-        let rules = read_rules(user.take("acl"), file, &mut self.warnings);
-        let tenant = read_tenant(&mut user);
-        if !tenant.as_deref().is_none_or(namespace::is_name) {
+        let (line, mut entry) = (user.line(), user.block());
+        let user = User::read_without_rules(&mut entry);
+        let rules = read_rules(entry.take("acl"), file, &mut self.warnings);
+        if !user.tenant.as_deref().is_none_or(namespace::is_name) {
             let rule = namespace::NAME_RULE;
             let text =
                 format!("the tenant of {name:?} is not valid, so this user is refused; {rule}");
             self.warnings.add(file, line, text);
         }
-        let roles = user.take("roles").texts();
-        self.check_roles(name, &roles, file, line);
-        let user = User {
-            roles,
-            password,
-            allow,
-            tenant,
-            acl: Vec::new(),
-        };
+        self.check_roles(name, &user.roles, file, line);
         let draft = self.draft_with(name, user, rules, scheme);
         self.drafts.insert(name.into(), draft);
     }
