@@ -750,7 +750,7 @@ mod tests {
         };
         let (replaced, copied) = (range(), range());
         let piece = pieces.get(draw(2 * pieces.len())).copied();
-        let piece = piece.unwrap_or(&text[copied]);
+        let piece = piece.unwrap_or_else(|| &text[copied]);
         [&text[..replaced.start], piece, &text[replaced.end..]].concat()
     }
 
