@@ -58,8 +58,8 @@ def test_a_message_that_the_remote_has_had_is_no_dead_letter(bed):
     bed.client(remote).publish("t/theirs", qos=1)
     report(remote, lambda found: found["out"]["messages"] == 1)
     bed.client(site).publish("t/ours", qos=1)
-    site.set_bridges(bridge(link.port, rule("other")))
-    link.is_up = True
+    # Not through the link: after a close, the bridge tries at once without corqtt-via, and then learns no id of the remote.
+    site.set_bridges(bridge(remote.bridge_port, rule("other")))
     report(site, lambda found: found["queued"] == 0)
     assert [of["topic"] for of in letters(first_login(site.spawned), HUB)] == ["t/ours"]
 

@@ -42,7 +42,10 @@ def test_a_backlog_of_the_size_of_the_memory_drains_in_order(kafka, gate, bridge
 )
 def test_drop_oldest_keeps_the_newest_records_and_counts_the_others(kafka, gate, bridged, client, is_async, buffer, kib):
     broker, bridge = bridged(gate.address, is_async=is_async, buffer={**SMALL, **buffer})
-    assert set(publish_numbered(client(broker), "a", range(3000), size=200)) == {0x10}
+    publisher = client(broker)
+    # What waits when the exporter begins may be the backlog of a higher limit, and is kept.
+    broker.await_line("cannot reach Kafka")
+    assert set(publish_numbered(publisher, "a", range(3000), size=200)) == {0x10}
     until(lambda: broker.metric("corqtt_bridge_buffer_bytes") <= kib << 10, "the buffer is within its limits")
     broker.await_line("an output's queue has no room", "output=kafka")
     gate.open()
