@@ -180,7 +180,11 @@ def test_drop_oldest_keeps_the_newest_events_and_affects_no_other_webhook(start,
     absent.open().answer = lambda _request: None
     keys, buffer = {"events": PUBLISHES, "batch": 100}, {"disk-bytes": disk_bytes, "memory-bytes": 50_000, "full": "drop-oldest"}
     broker = start(absent.webhook(buffer=buffer, timeout=1, **keys), receiver.webhook(name="healthy", **keys))
-    assert max(publish_numbered(client(broker, "c"), "a", range(3000), 100)) < 0x80
+    publisher = client(broker, "c")
+    assert max(publish_numbered(publisher, "a", range(1), 100)) < 0x80
+    # What waits when the exporter begins may be the backlog of a higher limit, and is kept.
+    until(lambda: absent.requests, "the exporter runs")
+    assert max(publish_numbered(publisher, "a", range(1, 3000), 100)) < 0x80
     assert numbers(receiver.await_events(3000))["c"] == list(range(3000))
     until(lambda: state(broker)["backlog_bytes"] <= 50_000, "the buffer is within its limit")
     absent.answer = lambda _request: 200
