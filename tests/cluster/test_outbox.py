@@ -112,6 +112,23 @@ def test_what_a_full_store_has_no_room_for_waits_in_the_outbox(own_cluster):
     assert [int.from_bytes(client.expect_message().payload[:4], "big") for _ in range(sent)] == list(range(sent))
 
 
+@pytest.mark.full
+def test_a_publisher_is_refused_once_its_own_store_is_full_too(own_cluster):
+    cluster, topic = own_cluster(mqtt={"limits": {"store-bytes": 4 << 20}}), unique("t/")
+    name = sleeper(cluster.nodes[2], topic)
+    (publisher, _), (live, _) = opened(cluster.nodes[0]), opened(cluster.nodes[0])
+    live.subscribe(topic, 0)
+    taken = 0
+    while (reason := publisher.publish(topic, taken.to_bytes(4, "big") + os.urandom(50_000), qos=1).reason) == 0:
+        assert int.from_bytes(live.expect_message().payload[:4], "big") == taken
+        taken += 1
+    assert reason == QUOTA_EXCEEDED and cluster.nodes[0].metric("corqtt_store_full") == 1
+    publisher.publish(topic, b"end")
+    assert live.expect_message().payload == b"end"
+    client = resumed(cluster.nodes[2], V5, name)
+    assert [int.from_bytes(client.expect_message().payload[:4], "big") for _ in range(taken)] == list(range(taken))
+
+
 def test_a_full_outbox_drops_its_oldest_if_told_to(own_cluster):
     cluster, topic = own_cluster(cluster=SOON | {"outbox-bytes": "1MiB", "outbox-full": "drop-oldest"}), unique("t/")
     name = sleeper(cluster.nodes[2], topic)

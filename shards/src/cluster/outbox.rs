@@ -372,14 +372,14 @@ impl Outboxes {
         if is_accepted && keeps_accepted {
             return Ok(());
         }
-        if persistence.is_full() && !is_linked && !is_accepted {
-            return Err(DropReason::StoreFull);
-        }
         let bytes_max = bytes_max(limits, persistence).saturating_mul(1 + u64::from(is_accepted));
         let outbox = self.peers.entry(peer).or_default();
         if is_linked && !outbox.is_paused && !is_accepted {
             // backpressure bounds what clients add for a live peer
             return Ok(());
+        }
+        if persistence.is_full() && !is_accepted {
+            return Err(DropReason::StoreFull);
         }
         if !is_linked && outbox.is_empty() {
             outbox.others_bytes = replica.backlogs().of(peer).bytes;
