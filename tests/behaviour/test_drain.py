@@ -9,7 +9,7 @@ import pytest
 
 from harness import V5, transport, unique
 from harness.client import NO_CONNECTION, Will, World
-from harness.wire import DISCONNECT, PUBACK, Wire, publish, will_of
+from harness.wire import DISCONNECT, PUBACK, PUBREC, PUBREL, Wire, ack, opened, publish, will_of
 
 
 @pytest.fixture
@@ -56,6 +56,19 @@ def test_a_will_is_the_last_message_of_its_client_which_does_not_get_it(spawn):
     assert all(host.expect_message().topic != "state" for _ in range(100))
     for client in (host, watcher):
         client.expect_refused(0x8B)
+
+
+def test_a_qos_2_will_gets_its_pubrel_before_the_end(spawn):
+    """Many clients pass a message on only at its PUBREL."""
+    broker = spawn(shards=1)
+    (watcher, _), (device, _) = opened(broker), opened(broker, will=will_of(V5, "state", b"offline"), will_qos=2)
+    watcher.subscribe("state", 2)
+    broker.terminate()
+    will = watcher.expect_message(acknowledge=False)
+    device.expect_refused(0x8B)
+    watcher.send(ack(PUBREC, will.pid))
+    assert watcher.expect(PUBREL).pid == will.pid
+    watcher.expect_refused(0x8B)
 
 
 def test_delayed_wills_are_sent_before_the_end(spawn):

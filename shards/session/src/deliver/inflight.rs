@@ -562,6 +562,13 @@ impl Session {
         Ok(())
     }
 
+    /// Whether a QoS 2 message in flight still lacks its PUBREC. Many clients pass such a message on only at its PUBREL.
+    #[must_use]
+    pub fn owes_pubrel(&self) -> bool {
+        let mut flights = self.outbound.iter();
+        flights.any(|(_, flight)| flight.qos == QoS::ExactlyOnce && !flight.step.has_pubrec())
+    }
+
     /// PUBCOMP: frees the packet id, in a durable session only after the commit. Returns false if no PUBLISH with this
     /// packet id is outstanding.
     ///

@@ -51,8 +51,8 @@ impl Shard {
             || self.inbound.last_deferred().next().is_some()
     }
 
-    /// Whether a connected client whose session is not stored still has queued messages or unsent output. A stored session
-    /// gets its messages after the next start.
+    /// Whether a connected client whose session is not stored still has queued messages, a PUBREL or output to get. A stored
+    /// session gets its messages after the next start.
     pub(crate) fn awaits_more(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         if connection.stage != Stage::Live || connection.closing {
@@ -60,7 +60,7 @@ impl Shard {
         }
         let session = &self.sessions[connection.session].session;
         let has_output = connection.overflows || self.connections.output_len(slot) > 0;
-        !session.is_durable() && (session.queue_len() > 0 || has_output)
+        !session.is_durable() && (session.queue_len() > 0 || has_output || session.owes_pubrel())
     }
 
     /// Closes each connection that awaits no more messages, or every connection once no client has read anything for 10 s.
