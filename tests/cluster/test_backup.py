@@ -3,12 +3,14 @@
 
 import contextlib
 import http.client
+import subprocess
 
 import pytest
 
 from cluster.sessions import HASTY, admitted, attempt, await_adoption, sleeper
 from harness import V5, Deadline
 from harness.backup import Operator, corqtt, has_moving_session
+from harness.broker import binary
 from harness.cluster import Cluster
 from harness.http import Api
 from harness.login import first_login, log_in
@@ -50,6 +52,13 @@ def backup_amid_a_move(traffic, operator):
         if has_moving_session(backup):
             return acknowledged, backup
         deadline.pause()
+
+
+@pytest.mark.full
+def test_a_restore_does_not_warn_of_its_small_caches(own_cluster, operator, tmp_path):
+    backup = operator.back_up(own_cluster(more=operator.settings).nodes[0])
+    command = [binary(), "restore", "-", *store_flags("fjall", tmp_path / "new")]
+    assert b"Cache shard" not in subprocess.run(command, input=backup, capture_output=True, check=True).stderr
 
 
 def test_a_new_cluster_has_all_that_was_acknowledged_before_a_backup_under_load(own_cluster, operator, tmp_path):

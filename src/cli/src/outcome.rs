@@ -21,6 +21,9 @@ pub fn print_warnings() {
     let warnings = env_logger::Builder::new()
         .filter_level(log::LevelFilter::Warn)
         .format(|out, record| {
+            if corqtt_platform::logging::is_cache_warning(record) {
+                return Ok(());
+            }
             let prefix = record.key_values().get("path".into());
             let prefix = prefix.map_or_else(String::new, |path| format!("{path}: "));
             writeln!(out, "corqtt: {prefix}{}", record.args())

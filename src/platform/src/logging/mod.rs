@@ -138,7 +138,8 @@ fn logger(
 }
 
 /// fjall splits its cache by the number of CPUs, and warns for each table at each open if the parts are below 1 MB.
-fn is_cache_warning(record: &log::Record<'_>) -> bool {
+#[must_use]
+pub fn is_cache_warning(record: &log::Record<'_>) -> bool {
     record.target() == "lsm_tree::tree"
         && (record.args().to_string()).starts_with("Cache shard capacity")
 }
