@@ -305,8 +305,8 @@ causes! {
         "the client exceeds a limit, or sends a message for which there is no room",
         "have the client keep to that limit, or raise it";
     AccessEnded "access-ended", Disconnects, PerClient(3),
-        "the client's token has expired, or its login was withdrawn",
-        "check the user with corqtt ctl users, or give tokens a longer life";
+        "the client's token has expired, or its login or certificate was withdrawn",
+        "check the user with corqtt ctl users and the certificate against ca-cert and crl, or give tokens a longer life";
     AckTimeout "ack-timeout", Disconnects, Once,
         "the worker has held a job for longer than mqtt.shared.ack-timeout",
         "check whether it hangs or forgets to acknowledge, or raise that timeout";
