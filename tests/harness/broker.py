@@ -69,7 +69,7 @@ class Broker:
         return sum(int(value) for value in re.findall(rf"^{name}(?:{{{named}}})? (\d+)$", text, re.M))
 
     def await_commits(self):
-        """Waits until the store has all operations, also those for which no client waits."""
+        """Waits until the store has committed what the shards have sent it. They hold a client's leaving back for a moment."""
         deadline = Deadline("all is committed")
         while self.metric("corqtt_store_backlog_operations"):
             deadline.pause()

@@ -150,14 +150,15 @@ def test_a_second_broker_of_the_same_name_takes_over(redis, spawn, broker):
     name = sleeper(broker, topic)
     # the commit of the client's leaving would end the first broker before the publisher does
     eventually(lambda: broker.metric("corqtt_connections"), lambda count: count == 0, "the client has left")
-    broker.await_commits()
-    second = spawn(shards=1, arguments=store_flags("redis", None, redis))
     publisher, _ = opened(broker)
+    # the session's shard puts that commit off until somebody waits for it
+    assert publisher.publish(topic, b"early", qos=1).reason == 0
+    second = spawn(shards=1, arguments=store_flags("redis", None, redis))
     publisher.send(publish(V5, topic, b"late", qos=1, pid=1))
     assert broker.wait() != 0
     assert any("another process has taken over comqtt:c01" in line for line in broker.lines), broker.log_tail()
     client, connack = opened(second, V5, name, **persistent(V5))
-    assert connack.resumed
+    assert connack.resumed and client.expect_message().payload == b"early"
     client.expect_alive()
 
 
