@@ -4,6 +4,7 @@
 pub(super) mod checksum;
 pub(super) mod document;
 pub(super) mod edit;
+mod order;
 mod ownership;
 mod plain;
 

@@ -12,6 +12,7 @@ use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::order;
 use super::plain::{self, Known, Place, Rest, lines_from};
 use crate::file_rules::{ACCESS, read_access};
 use crate::password::Scheme;
@@ -179,6 +180,13 @@ impl Slot {
         }
     }
 
+    const fn origin(&self) -> Option<usize> {
+        match self {
+            Self::Plain(place) => place.origin,
+            Self::Parsed(_) => None,
+        }
+    }
+
     fn line(&self) -> usize {
         match self {
             Self::Plain(place) => place.line,
@@ -209,19 +217,23 @@ struct Contents {
 }
 
 impl Contents {
-    /// `None` unless the parser confirms that `plain` are further users of `text`.
-    fn of_parts(name: &str, text: &str, plain: Vec<Place>, rest: &Rest) -> Option<Self> {
+    /// `None` unless the parser confirms that `plain` are further users of `text`. `earlier` is `by_name` of the earlier version.
+    fn of_parts(
+        name: &str,
+        text: &str,
+        plain: Vec<Place>,
+        rest: &Rest,
+        earlier: &[usize],
+    ) -> Option<Self> {
         let mut contents =
             side_file::parse(name, rest.text(), |root| Self::read(root, rest)).ok()?;
         let lines = BTreeSet::from_iter(contents.slots.iter().map(Slot::line));
         let mut slots: Vec<_> = plain.into_iter().map(Slot::Plain).collect();
         slots.append(&mut contents.slots);
-        let name_at = |at: &usize| slots[*at].name(text);
-        contents.by_name = Vec::from_iter(0..slots.len());
-        contents.by_name.sort_by_key(name_at);
-        let is_unique = (contents.by_name).is_sorted_by(|one, next| name_at(one) < name_at(next));
+        let origins = slots.iter().map(Slot::origin);
+        contents.by_name = order::by_name(origins, earlier, |at| slots[at].name(text))?;
         contents.slots = slots;
-        (is_unique && rest.runs.iter().all(|line| lines.contains(line))).then_some(contents)
+        (rest.runs.iter().all(|line| lines.contains(line))).then_some(contents)
     }
 
     /// In the order of their names.
@@ -285,7 +297,7 @@ impl Contents {
 
 impl Document {
     pub(crate) fn parse(name: &str, text: impl Into<Arc<String>>) -> anyhow::Result<Self> {
-        Self::parse_with(name, &text.into(), std::iter::empty())
+        Self::parse_with(name, &text.into(), std::iter::empty(), &[])
     }
 
     /// As [`Self::parse`] for another version of this file. Plain entries before and behind the change are only compared.
@@ -295,20 +307,26 @@ impl Document {
         text: impl Into<Arc<String>>,
     ) -> anyhow::Result<Self> {
         let text: Arc<String> = text.into();
-        let known = self.contents.slots.iter().filter_map(|slot| match slot {
-            Slot::Plain(place) => place.find_in(&self.text, &text),
-            Slot::Parsed(_) => None,
-        });
-        Self::parse_with(name, &text, known)
+        let Contents { slots, by_name, .. } = &*self.contents;
+        let known = slots
+            .iter()
+            .enumerate()
+            .filter_map(|(at, slot)| match slot {
+                Slot::Plain(place) => place.find_in(at, &self.text, &text),
+                Slot::Parsed(_) => None,
+            });
+        Self::parse_with(name, &text, known, by_name)
     }
 
     fn parse_with(
         name: &str,
         text: &Arc<String>,
         known: impl Iterator<Item = Known>,
+        earlier: &[usize],
     ) -> anyhow::Result<Self> {
         let (plain, rest) = plain::split(text, known);
-        let parts = (!rest.is_whole()).then(|| Contents::of_parts(name, text, plain, &rest));
+        let parts =
+            (!rest.is_whole()).then(|| Contents::of_parts(name, text, plain, &rest, earlier));
         match parts.flatten() {
             Some(contents) => Ok(Self::new(name, text.clone(), rest, contents)),
             None => Self::parse_whole(name, text.clone()),

@@ -33,6 +33,8 @@ pub(super) struct Place {
     line_count: NonZeroUsize,
     pub(super) name: Range<usize>,
     pub(super) bytes: Range<usize>,
+    /// Its index in the earlier version of the file, if it was [`Known`].
+    pub(super) origin: Option<usize>,
 }
 
 /// The bytes of a text that were a plain entry in an earlier version. [`split`] does not read them again.
@@ -41,16 +43,17 @@ pub(super) struct Known {
     shape: Shape,
 }
 
-/// The size of a plain entry.
+/// What a [`Place`] has beside its position.
 #[derive(Clone, Copy)]
 struct Shape {
     name_bytes: usize,
     line_count: NonZeroUsize,
+    origin: Option<usize>,
 }
 
 impl Place {
-    /// This entry of `old`, if `new` has the same bytes at the same distance from its start or its end.
-    pub(super) fn find_in(&self, old: &str, new: &str) -> Option<Known> {
+    /// This entry, which has the `index` in `old`, if `new` has the same bytes at the same distance from its start or its end.
+    pub(super) fn find_in(&self, index: usize, old: &str, new: &str) -> Option<Known> {
         let entry = &old[self.bytes.clone()];
         let moved = (self.bytes.start + new.len()).checked_sub(old.len());
         let starts = [Some(self.bytes.start), moved].into_iter().flatten();
@@ -60,6 +63,7 @@ impl Place {
             shape: Shape {
                 name_bytes: self.name.len(),
                 line_count: self.line_count,
+                origin: Some(index),
             },
         })
     }
@@ -78,6 +82,7 @@ impl Shape {
         Some(Self {
             name_bytes: fields.name.len(),
             line_count: NonZeroUsize::new(entry.len())?,
+            origin: None,
         })
     }
 }
@@ -197,6 +202,7 @@ pub(super) fn split(text: &str, known: impl Iterator<Item = Known>) -> (Vec<Plac
             line_count: shape.line_count,
             name: name..name + shape.name_bytes,
             bytes: first.bytes.start..last.bytes.end,
+            origin: shape.origin,
         };
         if let Some(place) = latest.replace(place) {
             rest.skip(&text[copied..place.bytes.start], &place);
