@@ -200,12 +200,12 @@ class MySql(MariaDb):
 
 
 class PgBouncer(Database):
-    """In front of `postgres`, with `size` server connections. `mode` is its pool_mode."""
+    """In front of `postgres`, with `size` server connections, of which it opens `kept` by itself. `mode` is its pool_mode."""
 
     user = Postgres.user
 
-    def __init__(self, postgres, mode, size):
-        self.postgres, self.mode, self.size = postgres, mode, size
+    def __init__(self, postgres, mode, size, kept=0):
+        self.postgres, self.mode, self.size, self.kept = postgres, mode, size, kept
         super().__init__()
 
     def initialise(self):
@@ -216,6 +216,7 @@ class PgBouncer(Database):
             f"[databases]\n{DATABASE} = host={LOOPBACK} port={self.postgres.port}\n"
             f"[pgbouncer]\nlisten_addr = {LOOPBACK}\nlisten_port = {self.port}\nunix_socket_dir =\n"
             f"auth_type = scram-sha-256\nauth_file = users\npool_mode = {self.mode}\ndefault_pool_size = {self.size}\n"
+            f"min_pool_size = {self.kept}\n"
         )
         return [program("pgbouncer"), "pgbouncer.ini"]
 

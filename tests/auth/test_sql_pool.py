@@ -69,9 +69,12 @@ def test_a_locked_table_leaves_no_query_behind(open_site, sources, name, pool_si
     users, keys = fleet(source, 20)
     eventually(lambda: not server.sessions(), "the sessions of earlier tests have ended")
     with contextlib.ExitStack() as stack:
-        front = stack.enter_context(contextlib.closing(PgBouncer(server, "transaction", pool_size))) if pool_size else server
+        kept = min(pool_size or 0, open_max + 1)
+        front = stack.enter_context(contextlib.closing(PgBouncer(server, "transaction", pool_size, kept))) if pool_size else server
         site = open_site(source, {**keys, **source.through(front.port, **{"max-open-conns": open_max}), "timeout": "1s"})
         assert site.login(("0", "pw0")) == ACCEPTED
+        # If PgBouncer had to log in first, a lookup could wait so long that the broker takes its connection for dead.
+        eventually(lambda: len(server.sessions()) >= kept, "PgBouncer has opened its connections")
         with server.locked(users), ThreadPoolExecutor(32) as pool:
             logins, counts, end = [], [], time.monotonic() + seconds
             while time.monotonic() < end:
