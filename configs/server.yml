@@ -4,11 +4,12 @@
 # As it is, the broker serves only this machine. "corqtt --help=yaml" prints every key with its default,
 # and /usr/share/doc/corqtt/docs/secure.md sets up TLS, users and rules.
 
-# Users and their rules, which "corqtt passwd /etc/corqtt/users.yml USER" writes.
+# Users and their rules, which "corqtt passwd /etc/corqtt/users/mqtt.yml USER" writes.
+# Create the folder first: sudo install -d -o corqtt -g corqtt /etc/corqtt/users
 #auth:
 #  way: username
 #  datasource: file
-#  conf-path: /etc/corqtt/users.yml
+#  conf-path: /etc/corqtt/users/mqtt.yml
 
 #mqtt:
 #  # These take the place of the default listeners.

@@ -162,7 +162,6 @@ pub(super) fn system(context: &Context) -> Page {
             (table("services", "Services", &[("name", "Service", ""), ("state", "State", ""), ("detail", "Details", "")]))
             (search("Search settings"))
             (table("settings", "Settings", &[("key", "Key", ""), ("value", "Value", "")]))
-            p class="hint" { "Persistent sessions in a store have larger defaults for queue-messages and queue-bytes than those shown. A value that you set applies to all sessions." }
         }
         @if context.is_admin {
             (table("users", "Dashboard users", &users))

@@ -484,7 +484,7 @@ pub(super) struct RebalanceOrder {
 
 #[derive(Args)]
 pub(super) struct LetterOrder {
-    /// bridge/NAME, sink/NAME or webhook/NAME; without it, the sources are listed
+    /// bridge/NAME, sink/NAME, webhook/NAME, kafka/TOPIC or group/NAME; without it, the sources are listed
     pub(super) source: Option<String>,
     /// Only the letters on this node
     #[arg(long)]
