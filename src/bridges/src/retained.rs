@@ -95,6 +95,13 @@ impl Resync {
         }
     }
 
+    /// Retained messages follow their SUBACK, so the wait for it is no silence.
+    pub(super) const fn handle_suback(&mut self, now_ms: u64) {
+        if let Phase::Fetching { heard_ms, .. } = &mut self.phase {
+            *heard_ms = now_ms;
+        }
+    }
+
     /// Whether the retained messages of this filter at the remote are not wanted yet.
     pub(super) fn defers(&self, filter: &str) -> bool {
         self.is_flushing()
@@ -124,7 +131,7 @@ impl Resync {
         }
     }
 
-    /// `is_busy`: a request or an inbound message is under way.
+    /// `is_busy`: an inbound message is under way.
     pub(super) fn advance(
         &mut self,
         acknowledged: u64,

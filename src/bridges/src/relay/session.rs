@@ -163,6 +163,7 @@ impl Relay<'_> {
                 }
                 self.retries.accepted(&change.filter);
                 self.subscriptions.record(endpoint, &change);
+                self.resync.handle_suback(now_ms);
             }
             (Request::Change(change), Some(why)) => {
                 let problem = format!(
