@@ -105,7 +105,8 @@ def test_only_a_definite_answer_means_no_rules(open_site, service):
 
 def test_a_rate_limit_loses_no_acknowledged_message(open_site, service):
     service.rules["ann"] = {"#": BOTH}
-    site = open_site(source(service), {"cache": {"ttl": "2s"}})
+    # A renewal at 0.9 ttl fails, and is repeated up to 2 s later. The rules lapse at twice the ttl.
+    site = open_site(source(service), {"cache": {"ttl": "3s"}})
     publisher, subscriber = site.connect(("ann", "pw"), version=V311), site.connect(("ann", "pw"))
     subscriber.subscribe("t", qos=1)
 

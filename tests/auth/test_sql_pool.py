@@ -62,7 +62,7 @@ def test_behind_pgbouncer_right_passwords_get_in_and_barred_users_do_not(open_ed
         pytest.param("postgresql", 2, marks=pytest.mark.full),
     ],
 )
-@pytest.mark.parametrize("seconds", [2, pytest.param(12, marks=pytest.mark.full)])
+@pytest.mark.parametrize("seconds", [3, pytest.param(12, marks=pytest.mark.full)])
 def test_a_locked_table_leaves_no_query_behind(open_site, sources, name, pool_size, seconds):
     source, open_max = sources(name), 4
     server = source.server
@@ -71,7 +71,7 @@ def test_a_locked_table_leaves_no_query_behind(open_site, sources, name, pool_si
     with contextlib.ExitStack() as stack:
         kept = min(pool_size or 0, open_max + 1)
         front = stack.enter_context(contextlib.closing(PgBouncer(server, "transaction", pool_size, kept))) if pool_size else server
-        site = open_site(source, {**keys, **source.through(front.port, **{"max-open-conns": open_max}), "timeout": "1s"})
+        site = open_site(source, {**keys, **source.through(front.port, **{"max-open-conns": open_max}), "timeout": "2s"})
         assert site.login(("0", "pw0")) == ACCEPTED
         # If PgBouncer had to log in first, a lookup could wait so long that the broker takes its connection for dead.
         eventually(lambda: len(server.sessions()) >= kept, "PgBouncer has opened its connections")
@@ -91,7 +91,8 @@ def test_a_locked_table_leaves_no_query_behind(open_site, sources, name, pool_si
 def test_a_change_that_waits_for_a_row_is_ended_on_the_server(open_editable, sources, name):
     source = sources(name)
     users, keys = fleet(source, 2)
-    site, api = open_editable(source, {**keys, "timeout": "1s"})
+    # within this time, the last login must open a new connection too
+    site, api = open_editable(source, {**keys, "timeout": "2s"})
     with source.server.holding(f"BEGIN; UPDATE {users} SET allow = 1"):
         api.request("DELETE", f"{USERS}/0").expect(503)
         eventually(lambda: not any(source.server.sessions()), "the server has ended the change")

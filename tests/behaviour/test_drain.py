@@ -184,7 +184,8 @@ def test_a_slow_reader_does_not_hold_up_the_end_beyond_the_drain_timeout(spawn, 
     for _ in range(2):
         # another broker has the clock
         mqtt5.alarm(1)
-        subscriber.expect_message()
+        # a PUBACK after the broker's end would cause a reset, which discards the next message
+        subscriber.expect_message(acknowledge=False)
     broker.await_line("at drain-timeout with connections left")
     assert broker.wait(6) == 1
     assert 2 <= time.monotonic() - started < 8

@@ -38,9 +38,12 @@ def test_ready_means_that_clients_can_connect(spawn, manager):
 
 def test_the_watchdog_is_fed(spawn, manager):
     broker = spawn(shards=2, env={"NOTIFY_SOCKET": manager.path, "WATCHDOG_USEC": "1000000"})
-    heard = [manager.hear() for _ in range(4)]
-    assert heard.count({"WATCHDOG": "1"}) == 3
-    assert {"READY": "1", "STATUS": "serving"} in heard
+    # it is fed during the start too, however long that takes
+    fed, ready, heard = {"WATCHDOG": "1"}, {"READY": "1", "STATUS": "serving"}, []
+    deadline = Deadline("the manager hears READY, and of the watchdog three times")
+    while ready not in heard or heard.count(fed) < 3:
+        heard.append(manager.hear(deadline.left()))
+    assert [each for each in heard if each != fed] == [ready]
     broker.stop()
 
 

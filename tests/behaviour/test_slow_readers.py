@@ -124,18 +124,22 @@ def test_a_retained_message_follows_the_older_live_ones_of_its_topic(spawn, join
 def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards):
     broker = spawn(conf="mqtt: {limits: {memory-max: 256MiB}}", shards=shards)
     small, large, publisher = join(broker, "small"), join(broker, "large"), join(for_publishers(broker))
+    large.subscribe("fence", 1)
     burst(publisher, "small", 250)
     for _ in range(10):
         burst(publisher, "large", 200)
     await_counted(broker, 251 + 2010)
     assert broker.metric("corqtt_held_bytes") < 70 << 20
     assert numbers(small) == list(range(250))
-    lost = dropped(broker)
-    assert lost > 500
-    arrived = 0
-    while arrived + lost < 2010:
-        large.expect_message()
+    # PUBACK does not wait for the reader's shard, which may still be cutting
+    publisher.publish("fence", qos=1)
+    arrived, deadline = 0, Deadline("each message has arrived or is counted")
+    while large.expect_message().topic != "fence":
         arrived += 1
+    while arrived + (lost := dropped(broker)) < 2010:
+        deadline.pause()
+    assert lost > 500
+    assert arrived + lost == 2010
     large.expect_alive()
 
 

@@ -115,10 +115,13 @@ def test_will_waits_for_its_delay(mqtt5):
     """[MQTT5-3.1.2-8] [MQTT5-3.1.3-9]: not before its time, and not after."""
     watcher = mqtt5.connect()
     watcher.subscribe(mqtt5.topic("+"), qos=1)
-    for name, delay in (("late", 2), ("soon", 1), ("now", 0)):
-        mqtt5.connect(
-            will=Will(mqtt5.topic(name), b"", 1, False, {"will_delay_interval": delay}), session_expiry_interval=60
-        ).drop()
+    # all connect first, so that no commit of a session lies between two ends
+    clients = [
+        mqtt5.connect(will=Will(mqtt5.topic(name), b"", 1, False, {"will_delay_interval": delay}), session_expiry_interval=60)
+        for name, delay in (("late", 2), ("soon", 1), ("now", 0))
+    ]
+    for client in clients:
+        client.drop()
     assert [each.topic.rsplit("/")[-1] for each in watcher.receive(3)] == ["now", "soon", "late"]
 
 

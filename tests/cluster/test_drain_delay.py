@@ -14,7 +14,8 @@ from harness.ctl import Ctl
 from harness.http import Api
 from harness.wire import DISCONNECT, opened
 
-DELAY_SECONDS = 2
+# A client connects, subscribes and gets a message within it, which takes a commit of the cluster.
+DELAY_SECONDS = 3
 # Longer than a test waits for anything.
 ENDLESS = {"store": "memory", "env": {"CORQTT_DRAIN_DELAY": "5m"}, "mqtt": {"limits": {"drain-timeout": "10m"}}}
 SHORT = {"store": "memory", "env": {"CORQTT_DRAIN_DELAY": f"{DELAY_SECONDS}s"}}

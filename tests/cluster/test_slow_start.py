@@ -70,16 +70,25 @@ def test_a_node_that_crashes_late_in_each_start_is_adopted(own_cluster, tmp_path
     node.kill()
 
     @contextlib.contextmanager
-    def start_until(text):
+    def start_until(text, meanwhile=lambda: None):
         with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
             try:
+                meanwhile()
                 yield next(line for line in process.stdout if text in line or "server started" in line)
             finally:
                 process.kill()
 
+    # A start that ended before its kill would reset the count. The node reads this file twice right after the awaited line,
+    # and the pipe serves one reader, so the start goes no further. A slow start reads it before that too, for its notices.
+    members = cluster.directory / "2/raft/members"
+    addresses = members.read_text()
+    members.unlink()
+    os.mkfifo(members)
     for _ in range(3):
-        with start_until("cluster node created") as line:
+        with start_until("cluster node created", lambda: members.write_text(addresses)) as line:
             assert "server started" not in line
+    members.unlink()
+    members.write_text(addresses)
     with start_until("it pauses") as line:
         assert "starts=3" in line
         assert resumed(cluster.nodes[0], V5, name).expect_message().payload == b"queued"

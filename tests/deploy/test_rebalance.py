@@ -159,6 +159,11 @@ def test_it_stops_if_the_load_balancer_sends_the_clients_back(site):
     site.fleet.add(200)
     done = site.ctl.run("rebalance", "--wait", status=1)
     assert "came back" in done.stderr
+    # the batch ends when the nodes count nine of the ten, whose CONNACKs the fleet may not have read yet
+    deadline = Deadline("the ten clients are back")
+    while sum(device.connects - 1 for device in site.fleet.devices) < 10:
+        deadline.pause()
+    site.fleet.await_ready()
     assert sum(device.connects - 1 for device in site.fleet.devices) == 10
     assert Ctl(site.directory, url(site.cluster.nodes[1])).json("rebalance", "--status", status=1)["sent"] == 10
 

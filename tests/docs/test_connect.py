@@ -13,6 +13,7 @@ import pytest
 
 from docs.examples import Examples, forwarded, matches
 from docs.prerequisites import WITH_SETTINGS, check, log_in, start_postgres, supply
+from harness import Deadline
 from harness.kafka import Kafka
 from harness.receiver import Receiver
 
@@ -157,9 +158,12 @@ def test_a_late_host_gets_the_births(checkout):
     checkout.run("mosquitto_pub -t spBv1.0/office/NBIRTH/door -m 'metrics of the door' -q 1")
     checkout.run(user)
     checkout.serve(f"{WITH_SETTINGS} --auth-way=username --auth-ds=file --auth-path=users.yml")
-    # mosquitto_sub ends with 27 at its timeout
-    copies = checkout.run("mosquitto_sub -u scada -P change-me -t '$sparkplug/#' -W 1 2>/dev/null || [ $? = 27 ]")
-    assert copies == "metrics of line1\n"
+    reader = checkout.start("mosquitto_sub -u scada -P change-me -t spBv1.0/plant/end -t '$sparkplug/#' -C 2")
+    deadline = Deadline("the first copy comes")
+    while not reader.printed():
+        deadline.pause()
+    checkout.run("mosquitto_pub -u scada -P change-me -t spBv1.0/plant/end -m end -q 1")
+    assert (reader.wait(), reader.printed()) == (0, "metrics of line1\nend\n")
 
 
 def test_a_dead_letter_is_sent_again(checkout):

@@ -57,7 +57,7 @@ def test_a_new_cluster_is_closed_follows_the_quick_runbooks_and_survives_the_los
     follow(site, "Take the clients off a node", "Change the settings of all nodes", "Rebalance the clients")
     assert site.ctl("status")["ok"]
 
-    site.terminal.run(*CLUSTER["Cluster"])
+    site.terminal.run(*CLUSTER["Cluster"], repeat="ctl clients")
     site.queue_messages(3)
     site.kill(3)
     site.terminal.run(*CLUSTER["A node is down"])

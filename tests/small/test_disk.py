@@ -19,6 +19,7 @@ from harness.backup import url
 from harness.broker import ExitedAtStart, binary
 from harness.ctl import Ctl
 from harness.http import Api
+from harness.login import initial_password_file
 from harness.redis import store_flags
 from harness.wire import PUBACK, opened, persistent, publish, will_of
 from small.disks import STORES, connack, ext4, immutable, needs_loop, needs_root, retained, run, state, tmpfs
@@ -133,6 +134,8 @@ def test_what_waits_for_a_failed_disk_is_neither_acknowledged_nor_sent_until_it_
         reader.subscribe("exact", 2)
         # a subscription is written again once its retained messages are sent, and that write must not be the first to fail
         broker.await_commits()
+        # the first admin's files are written into the store's folder beside the start
+        initial_password_file(broker)
         with immutable(disk / "store"):
             exact.send(publish(V5, "exact", b"once", qos=2, pid=1))
             # the reader's shard must have that message first, since it refuses it once the next one's write has failed
@@ -158,6 +161,8 @@ def test_a_deleted_store_is_noticed(spawn, tmp_path, store):
     broker = starter(spawn, store, tmp_path / "store")()
     name = settle_in(broker)
     device, _ = opened(broker, will=will_of(V5, "state", b"off"), will_retain=True)
+    # the first admin's files are written into the store's folder beside the start
+    initial_password_file(broker)
     shutil.rmtree(tmp_path / "store")
     assert_serves_what_needs_no_store(broker, name, "was deleted")
     device.close()

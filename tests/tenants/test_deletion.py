@@ -88,7 +88,9 @@ def test_the_queue_of_an_offline_back_end_is_freed(spawn, clients, operator, set
         node, api = start()
     eventually(lambda: queued(api), len(payloads).__eq__, "only the other tenant's messages are left")
     if not is_killed:
-        assert dropped([node], "tenant-deleted") == node.metric("corqtt_messages_dropped_total") == len(payloads)
+        # the metrics are cached for 100 ms, also after the broker's own samples
+        eventually(lambda: dropped([node], "tenant-deleted"), len(payloads).__eq__, "all are counted")
+        assert node.metric("corqtt_messages_dropped_total") == len(payloads)
     if flags:
         node.stop()
         node, api = start()
