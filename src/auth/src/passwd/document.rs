@@ -500,12 +500,18 @@ impl Document {
     ) -> anyhow::Result<Self> {
         let (text, has_lines) = self.edit(entries)?;
         let is_as_intended = |edited: &Self| {
-            let changes = self.changes_to(edited);
-            let is_met = |(name, wanted): (&String, &Option<User>)| match changes.get(name) {
-                Some(entry) => entry == wanted,
-                None => self.user(name) == *wanted,
+            // a slot with an origin has the bytes that it had here
+            let mut unknown = (edited.contents.slots.iter()).filter(|slot| slot.origin().is_none());
+            let is_kept = |slot: &Slot| {
+                let name = slot.name(&edited.text);
+                entries.contains_key(name) || self.user(name) == Some(slot.user(&edited.text))
             };
-            changes.keys().all(|name| entries.contains_key(name)) && entries.iter().all(is_met)
+            let others = |file: &Self| {
+                let named = entries.keys().filter_map(|name| file.slot(name));
+                file.contents.slots.len() - named.count()
+            };
+            let is_met = |(name, wanted): (&String, &Option<User>)| edited.user(name) == *wanted;
+            unknown.all(is_kept) && others(edited) == others(self) && entries.iter().all(is_met)
         };
         let edited = has_lines.then(|| self.parse_next(&self.name, text).ok());
         edited.flatten().filter(is_as_intended).with_context(|| {

@@ -34,9 +34,11 @@ pub(crate) fn read(path: &Path, known: Option<Arc<Document>>) -> anyhow::Result<
     if let Some(known) = known.as_ref().filter(|known| has_text(path, known.text())) {
         return Ok(known.clone());
     }
-    let text =
-        side_file::read_yaml(path).with_context(|| format!("cannot read {}", path.display()))?;
-    parse(path, text, known)
+    parse(path, read_text(path)?, known)
+}
+
+pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
+    side_file::read_yaml(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 pub(crate) fn unsupported(error: &anyhow::Error) -> EditError {

@@ -19,6 +19,7 @@ use std::ops::Range;
 
 use corqtt_codec::namespace;
 use corqtt_topics::acl::{Permission, Rule};
+use memchr::memchr;
 
 use crate::file_rules::{check, read_access};
 
@@ -234,9 +235,11 @@ pub(super) fn lines_from(
     text: &str,
     mut start: usize,
 ) -> impl Iterator<Item = (Range<usize>, &str)> {
-    text[start..].split_inclusive('\n').map(move |line| {
+    std::iter::from_fn(move || {
+        let unread = Some(&text[start..]).filter(|unread| !unread.is_empty())?;
+        let line = memchr(b'\n', unread.as_bytes()).map_or(unread, |at| &unread[..=at]);
         start += line.len();
-        (start - line.len()..start, line)
+        Some((start - line.len()..start, line))
     })
 }
 
@@ -303,7 +306,10 @@ fn scalar(text: &str) -> Option<(&str, &str)> {
             || matches!(byte, b'#'..=b'%' | b'+'..=b'/' | b'=' | b'@' | b'_')
     };
     let (scalar, rest) = match text.chars().next()? {
-        quote if QUOTES.contains(&quote) => text[1..].split_once(quote)?,
+        quote if QUOTES.contains(&quote) => {
+            let end = 1 + memchr(quote as u8, &text.as_bytes()[1..])?;
+            (&text[1..end], &text[end + 1..])
+        }
         '#' | '%' | ',' | '-' | '@' => return None,
         _ => Some(text.split_at(text.bytes().take_while(|byte| is_in_word(*byte)).count()))
             .filter(|(word, _)| !word.eq_ignore_ascii_case("null"))?,
