@@ -10,8 +10,6 @@
 #   scripts/measure.sh one-core two-shards       only two shards against one
 #   scripts/measure.sh one-core tls-storm        only a probe beside TLS clients that come at half of the rate that there can be
 #   scripts/measure.sh one-core --json=FILE      other flags of `corqtt-bench suite` pass through
-#
-# corqtt has the memory store, unless CORQTT_STORAGE_WAY names another.
 
 set -euo pipefail
 # the broker warns of CORQTT_ variables that are not settings
@@ -74,8 +72,7 @@ mqtt:
 CONF
 
 mosquitto="mosquitto@127.0.0.1:${ports[0]},tls:${ports[1]},ws:${ports[2]},wss:${ports[3]}"
-corqtt="$CORQTT_BIN --storage-way=${CORQTT_STORAGE_WAY:-memory} --storage-path=$dir/store-{port}"
-corqtt+=" --conf=$dir/corqtt.yml --level=warn --http=off --tcp=127.0.0.1:{port} --tls=127.0.0.1:{port.tls}"
+corqtt="$CORQTT_BIN --storage-way=memory --conf=$dir/corqtt.yml --level=warn --http=off --tcp=127.0.0.1:{port} --tls=127.0.0.1:{port.tls}"
 corqtt+=" --ws=127.0.0.1:{port.ws} --wss=127.0.0.1:{port.wss}"
 relay="{self} relay --listen=127.0.0.1:{port} --tls=127.0.0.1:{port.tls}"
 relay+=" --server-cert=$dir/server.pem --server-key=$dir/server-key.pem"
