@@ -129,23 +129,23 @@ def test_a_site_with_a_clean_session_keeps_its_changes_and_gets_those_of_the_hub
 
 
 def test_a_late_suback_leaves_the_hub_time_to_send_its_retained_messages(bed):
-    events = []
+    times = {}
 
     def judge(packet):
-        if packet.kind == SUBSCRIBE:
+        if packet.kind == SUBSCRIBE and len(remote.connects) == 2:
             # longer than the silence of 0.5 s that ends the hub's retained messages
             time.sleep(0.7)
         if packet.kind == SUBSCRIBE or (packet.kind == PUBLISH and packet.topic == "t/a"):
-            events.append((packet.kind, time.monotonic()))
+            times[packet.kind] = time.monotonic()
 
     remote = unruly(bed, judge=judge)
-    site = bed.broker()
+    site = bed.site(bridge(remote.bridge_port, rule("t/#", "both"), clean_session=True))
     bed.client(site).publish("t/a", b"old", qos=1, retain=True)
-    site.set_bridges(bridge(remote.bridge_port, rule("t/#", "both")))
-    await_fact(lambda: remote.payloads("t/a"), "the site has sent its retained message")
-    (first, suback_at), (second, sent_at) = events
-    assert (first, second) == (SUBSCRIBE, PUBLISH)
-    assert sent_at - suback_at > 0.45
+    report(site, lambda found: found["out"]["messages"] >= 1 and found["queued"] == 0)
+    before = len(remote.payloads("t/a"))
+    remote.disconnect()
+    await_fact(lambda: len(remote.payloads("t/a")) > before, "the site has sent its retained message again")
+    assert times[PUBLISH] - times[SUBSCRIBE] > 0.45
 
 
 @pytest.mark.parametrize("direction", ["out", *(pytest.param(each, marks=pytest.mark.full) for each in ("in", "both"))])
