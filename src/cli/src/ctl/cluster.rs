@@ -94,15 +94,8 @@ fn why_next_may_not_stop(
     if let Some(name) = expected.iter().find(|name| !has_joined(name)) {
         return Ok(Some(format!("{name} has not joined")));
     }
-    for member in members {
-        let name = plain(&member["name"]);
-        if member["state"] != "alive" {
-            return Ok(Some(format!("{name} is {}", plain(&member["state"]))));
-        } else if member["clients"].is_null() {
-            return Ok(Some(format!("{name} does not answer")));
-        } else if member["store"]["complete"] == false {
-            return Ok(Some(format!("the store of {name} lacks a current copy")));
-        }
+    if let Some(why) = members.iter().find_map(why_not_ready) {
+        return Ok(Some(why));
     }
     if !members.iter().any(|member| member["raft"] == "leader") {
         return Ok(Some("the cluster has no leader".to_owned()));
@@ -113,6 +106,21 @@ fn why_next_may_not_stop(
         ctl.get("/readyz?copies=complete")?;
     }
     Ok(None)
+}
+
+fn why_not_ready(member: &Value) -> Option<String> {
+    let name = plain(&member["name"]);
+    if member["state"] != "alive" {
+        Some(format!("{name} is {}", plain(&member["state"])))
+    } else if member["clients"].is_null() {
+        Some(format!("{name} does not answer"))
+    } else if member["store"]["adopted"] == true {
+        // gossip sees a node return before Raft does, and an adopted store counts as complete
+        Some(format!("{name} has not taken its store back"))
+    } else {
+        (member["store"]["complete"] == false)
+            .then(|| format!("the store of {name} lacks a current copy"))
+    }
 }
 
 pub(super) fn drain(ctl: &Context, node: &str, undoes: bool) -> Result<()> {
@@ -349,4 +357,22 @@ pub(super) fn rebalance(ctl: &Context, order: &RebalanceOrder) -> Result<()> {
     });
     let is_well = state["state"] != "stopped" || order.stop;
     Exit::Failed.unless(is_well, plain(&state["detail"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::why_not_ready;
+
+    #[test]
+    fn a_node_that_has_just_returned_is_not_ready_while_its_store_is_adopted() {
+        let member = |is_adopted: bool| {
+            let store = json!({"adopted": is_adopted, "complete": true});
+            json!({"name": "c02", "state": "alive", "clients": 0, "store": store})
+        };
+        let why = why_not_ready(&member(true));
+        assert_eq!(why.as_deref(), Some("c02 has not taken its store back"));
+        assert_eq!(why_not_ready(&member(false)), None);
+    }
 }
