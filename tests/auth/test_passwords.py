@@ -139,3 +139,16 @@ def test_a_file_that_root_creates_is_readable_by_the_service(tmp_path):
     with_groups("corqtt:x:4712:\n", "users.yml")
     made = (etc / "users.yml").stat()
     assert (made.st_uid, made.st_gid, made.st_mode & 0o777) == (0, 4712, 0o640)
+
+
+def test_keep_password_says_so_if_it_adds_a_user(tmp_path):
+    file = tmp_path / "users.yml"
+    assert "is new and has no password" in passwd(file, "anm", "--keep-password", "--acl=a=3").stdout
+    assert "is new" not in passwd(file, "anm", "--keep-password", "--acl=b=3").stdout
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"], ids=["lf", "crlf"])
+def test_a_password_hash_below_the_users_applies(tmp_path, line_end):
+    (file := tmp_path / "users.yml").write_text("users:\n  ann:\n    allow: true\npassword-hash: 1\n", newline=line_end)
+    assert passwd(file, "bob", password="secret").returncode == 0
+    assert yaml.safe_load(file.read_text())["users"]["bob"]["password"].startswith("$2")

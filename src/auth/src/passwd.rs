@@ -185,6 +185,9 @@ impl Command {
         replace(path, edited.text()).with_context(|| format!("cannot write {file}"))?;
         let mut done = match (old, &user) {
             (_, None) => format!("removed {name:?} from {file}"),
+            (None, _) if self.keep_password => format!(
+                "added {name:?} to {file}\nthis user is new and has no password, so only a certificate can log in as it; --delete removes it"
+            ),
             (None, _) => format!("added {name:?} to {file}"),
             _ => format!("changed {name:?} in {file}"),
         };

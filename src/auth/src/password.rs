@@ -86,7 +86,8 @@ impl Scheme {
                 "is required with hash-key; write 6, 7 or 8 for an HMAC, or 0 for plain text",
             );
         }
-        let scheme = field.parse("0 to 8, argon2id or auto", |kind| {
+        let kinds = "auto, argon2id, 1 for bcrypt, 0 for plain text, or 2 to 8 for comqtt's unsalted hashes";
+        let scheme = field.parse(kinds, |kind| {
             Self::named(&kind.trim().to_ascii_lowercase(), &key)
         });
         scheme.unwrap_or(default)
