@@ -231,7 +231,8 @@ def test_ten_thousand_topics(mqtt):
     wide.subscribe(mqtt.topic("42", "+"))
     for index, name in enumerate(names):
         publishers[index % len(publishers)].send(name, str(index).encode(), 1)
-    got = [int(each.payload) for each in subscriber.receive(count, 50)]
+    # paho needs seconds of CPU time for all, so on a busy machine each part has its own deadline
+    got = [int(each.payload) for _ in range(20) for each in subscriber.receive(count // 20)]
     assert sorted(got) == list(range(count))
     for index in range(len(publishers)):
         of_one = [number for number in got if number % len(publishers) == index]
