@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # From the root of the repository:
-#   docker build -f configs/docker/Dockerfile --build-arg COMMIT=$(git rev-parse --short=12 HEAD) -t corqtt:0.7.0 .
+#   docker build -f configs/docker/Dockerfile --build-arg COMMIT=$(git rev-parse --short=12 HEAD) -t corqtt:0.8.0 .
 
 FROM rust:1.100-bookworm AS build
 ARG COMMIT=""

@@ -6,7 +6,7 @@
 name: corqtt
 
 x-node: &node
-  image: corqtt:0.7.0
+  image: corqtt:0.8.0
   pull_policy: never
   read_only: true
   cap_drop: [ALL]

@@ -4,7 +4,7 @@
 mod host;
 #[expect(dead_code, reason = "here they are only compiled and linted")]
 mod programs {
-    mod api_of_0_6_0;
+    mod api_of_0_7_0;
     mod of_0_4_0;
 }
 mod small_form;

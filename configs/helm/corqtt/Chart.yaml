@@ -3,6 +3,6 @@ apiVersion: v2
 name: corqtt
 description: A clustered MQTT broker
 type: application
-version: 0.7.0
-appVersion: "0.7.0"
+version: 0.8.0
+appVersion: "0.8.0"
 keywords: [mqtt, broker, iot]

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Uses every item of the public API of 0.6.0, so that a change that would break a program fails to compile. A later release
+//! Uses every item of the public API of 0.7.0, so that a change that would break a program fails to compile. A later release
 //! only adds to it.
 
 use std::fmt::{Debug, Display};
