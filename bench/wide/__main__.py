@@ -21,7 +21,7 @@ type Samples = dict[str, dict[str, dict[int, list[float]]]]
 
 def measure(scenario: Scenario, sizes: list[int], flags: argparse.Namespace) -> Samples:
     programs: dict[str, str | None] = {THIS: binary()}
-    if flags.previous and scenario.previous:
+    if flags.previous:
         programs[PREVIOUS] = flags.previous
     if scenario.mosquitto:
         programs[MOSQUITTO] = None

@@ -26,7 +26,7 @@ def cpu_of_messages(rig: Rig, broker: Broker, patterns: int) -> float:
     return cpu_seconds([broker], lambda: send_all(publisher, messages))
 
 
-@scenario(25, "patterns", previous=False)
+@scenario(25, "patterns")
 def patterns(rig: Rig, count: int) -> Iterator[Timing]:
     """Each feature that selects messages by a list of filters. The receivers of the outputs are away."""
     filters, (closed,) = [f"plant/+/signal{number}" for number in range(count)], free_ports(1)
@@ -67,7 +67,7 @@ def tenants_and_bans(rig: Rig, count: int) -> Iterator[Timing]:
     yield from commands(rig, broker, ("tenants list", "ban"))
 
 
-@scenario(20_000, "messages", previous=False)
+@scenario(20_000, "messages")
 def delayed(rig: Rig, count: int) -> Iterator[Timing]:
     broker = rig.broker()
     publisher, messages = rig.client(broker), publishes(f"$delayed/{3600 + number % 999}/valve/{number}" for number in range(count))

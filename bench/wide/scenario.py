@@ -29,20 +29,19 @@ class Scenario:
     usual_size: int
     # What the size counts, such as "topics".
     unit: str
-    # Whether `run` also works with mosquitto, and with the last release.
+    # Whether `run` also works with mosquitto.
     mosquitto: bool
-    previous: bool
 
 
 SCENARIOS: dict[str, Scenario] = {}
 
 
-def scenario(usual_size: int, unit: str, *, mosquitto: bool = False, previous: bool = True) -> Callable[[Run], Run]:
+def scenario(usual_size: int, unit: str, *, mosquitto: bool = False) -> Callable[[Run], Run]:
     """Declares a scenario with its function's name."""
 
     def declare(run: Run) -> Run:
         name = run.__name__.replace("_", "-")
-        SCENARIOS[name] = Scenario(name, run, usual_size, unit, mosquitto, previous)
+        SCENARIOS[name] = Scenario(name, run, usual_size, unit, mosquitto)
         return run
 
     return declare

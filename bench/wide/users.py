@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A large users file, and many access rules."""
+"""A large users file, and many access rules. With 100,000 users, a start or a change may take 2 s, and must grow linearly."""
 
 import base64
 import contextlib
@@ -14,12 +14,12 @@ import yaml
 
 from harness.broker import Broker
 from wide.loads import publishes, send_all
-from wide.operators import copy_and_sync
 from wide.rig import Rig, cpu_seconds
 from wide.scenario import Timing, elapsed, scenario
 
 REPEATS, MESSAGES = 3, 50_000
-FEW_USERS, FEW_RULES = 500, 10
+FEW_RULES = 10
+GOAL_SECONDS_PER_USER = 2 / 100_000
 ROLES = yaml.safe_dump({"roles": {"device": {"acl": {"plant/%c/#": "readwrite"}, "username-as-client-id": True}}})
 
 
@@ -40,7 +40,7 @@ def users_file(rig: Rig, count: int) -> Path:
     return file
 
 
-@scenario(10_000, "users", mosquitto=True, previous=False)
+@scenario(10_000, "users", mosquitto=True)
 def users_start(rig: Rig, count: int) -> Iterator[Timing]:
     (passwords := rig.folder / "passwords").write_text("".join(f"{name}:{stored}\n" for name, stored in stored_passwords(count)))
     settings = auth(users_file(rig, count))
@@ -50,22 +50,15 @@ def users_start(rig: Rig, count: int) -> Iterator[Timing]:
     yield Timing("A start with a users file", elapsed(lambda: rig.broker(settings, f"password_file {passwords}\n")))
 
 
-def changes(rig: Rig, count: int) -> dict[str, float]:
+@scenario(10_000, "users")
+def users_change(rig: Rig, count: int) -> Iterator[Timing]:
     file, names = users_file(rig, count), (f"new-{number}" for number in itertools.count())
+    goal = ("the goal", count * GOAL_SECONDS_PER_USER)
     passwd = elapsed(lambda: rig.command("passwd", file, next(names), "--role=device", stdin="secret"), REPEATS)
+    yield Timing("`passwd`", passwd, goal)
     broker = rig.broker(auth(file))
     add = elapsed(lambda: rig.ctl(broker, "users", "add", next(names), "--role=device", stdin="secret"), REPEATS)
-    return {"`passwd`": passwd, "`ctl users add`": add}
-
-
-@scenario(10_000, "users", previous=False)
-def users_change(rig: Rig, count: int) -> Iterator[Timing]:
-    with Rig(rig.program) as small:
-        few = changes(small, FEW_USERS)
-    many = changes(rig, count)
-    write = elapsed(lambda: copy_and_sync(rig.folder / "users.yml", rig.folder / "copy"), REPEATS)
-    for job, seconds in many.items():
-        yield Timing(job, seconds, (f"with {FEW_USERS} users, plus a synced copy of the file", few[job] + write))
+    yield Timing("`ctl users add`", add, goal)
 
 
 def nodes_with_own_files(rig: Rig, text: str, count: int) -> list[Broker]:
@@ -93,7 +86,7 @@ def import_time(rig: Rig, count: int, size: int) -> tuple[float, float]:
     return seconds[0], cpu
 
 
-@scenario(10_000, "users", previous=False)
+@scenario(10_000, "users")
 def users_import(rig: Rig, count: int) -> Iterator[Timing]:
     for size, where in ((1, ""), (3, ", three nodes")):
         with Rig(rig.program) as own:

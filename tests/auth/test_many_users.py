@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A users file whose entries are mostly plain, and so bypass the YAML parser and are compiled only when they change."""
+"""A users file with many entries, of which a change or a reload concerns only a few."""
 
 import pytest
 

@@ -25,7 +25,7 @@ use super::passwd::edit::{self as file, Entries};
 use super::passwd::has_text;
 use super::password::Scheme;
 use super::roles::{Role, Roles};
-use super::source::{self, Records, Source, UserInputs};
+use super::source::{self, Source};
 use super::{cache, one_line};
 
 pub(super) use usage::SourceUsage;
@@ -66,12 +66,7 @@ impl Config {
         let list = list.map_err(|error| one_line(&error));
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for (index, (name, of_source)) in settings.sources.sources.iter().enumerate() {
-            let file = SourceFile::read(
-                of_source,
-                settings.conf_dir.as_deref(),
-                None,
-                &Records::default(),
-            );
+            let file = SourceFile::read(of_source, settings.conf_dir.as_deref(), None);
             match file.and_then(|file| SourceUsage::new(settings, index).check(file, of_source)) {
                 Ok(file) if !file.checks_logins() && settings.sources.sources.len() > 1 => errors.push(format!(
                     "{}: auth-mode is 0, so this source would admit the clients of all others; set it to 1 or 2",
@@ -196,21 +191,14 @@ impl SourceFile {
         path.expect("the settings require a file when authentication is on")
     }
 
-    /// `conf_dir` is the folder of the settings file. What is unchanged of `known` and `earlier` is not read or compiled again.
+    /// `conf_dir` is the folder of the settings file. The file is not parsed again if it has the text of `known`.
     pub(super) fn read(
         settings: &AuthSettings,
         conf_dir: Option<&Path>,
         known: Option<Arc<Document>>,
-        earlier: &Records,
     ) -> Result<Self, String> {
         let overrides = &Entries::new();
-        let inputs = UserInputs {
-            document: None,
-            overrides,
-            earlier,
-        };
-        let of_document =
-            |document| Self::of_document(settings, conf_dir, document, overrides, earlier);
+        let of_document = |document| Self::of_document(settings, conf_dir, document, overrides);
         if settings.source == AuthSource::Free {
             let mode = if settings.way == AuthWay::ClientId {
                 2
@@ -221,12 +209,8 @@ impl SourceFile {
                 source_file: Some("the hook".into()),
                 ..settings.clone()
             };
-            return Self::parse(
-                &of_hook,
-                conf_dir,
-                &format!("{{auth-mode: {mode}, acl-mode: {mode}}}"),
-                inputs,
-            );
+            let text = format!("{{auth-mode: {mode}, acl-mode: {mode}}}");
+            return Self::parse(&of_hook, conf_dir, &text);
         }
         let path = Self::path(settings);
         if let Some(known) = known.as_ref().filter(|known| has_text(path, known.text())) {
@@ -240,7 +224,7 @@ impl SourceFile {
             read => read.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
         };
         if settings.source != AuthSource::File {
-            return Self::parse(settings, conf_dir, &text, inputs);
+            return Self::parse(settings, conf_dir, &text);
         }
         let text = Arc::new(text);
         let error = match file::parse(path, text.clone(), known) {
@@ -248,7 +232,7 @@ impl SourceFile {
             Err(error) => format!("{error:#}"),
         };
         // the file has errors, which this names all, or it names mosquitto's files
-        let file = Self::parse(settings, conf_dir, &text, inputs)?;
+        let file = Self::parse(settings, conf_dir, &text)?;
         Some(file)
             .filter(|file| !file.paths.is_empty())
             .ok_or(error)
@@ -260,30 +244,30 @@ impl SourceFile {
         conf_dir: Option<&Path>,
         document: Arc<Document>,
         overrides: &Entries,
-        earlier: &Records,
     ) -> Result<Self, String> {
-        let inputs = UserInputs {
-            document: Some(&document),
-            overrides,
-            earlier,
-        };
-        let file = Self::parse(settings, conf_dir, &document.spaced_rest(), inputs)?;
+        let parsed = document.parsed().clone();
+        let file = Self::of_parsed(settings, conf_dir, parsed, document.text(), overrides)?;
         Ok(Self {
             document: Some(document),
             ..file
         })
     }
 
-    fn parse(
+    fn parse(settings: &AuthSettings, conf_dir: Option<&Path>, text: &str) -> Result<Self, String> {
+        let name = Self::path(settings).display().to_string();
+        let parsed = side_file::Parsed::new(&name, text).map_err(|error| one_line(&error))?;
+        Self::of_parsed(settings, conf_dir, parsed, text, &Entries::new())
+    }
+
+    /// `parsed` is that of `text`.
+    fn of_parsed(
         settings: &AuthSettings,
         conf_dir: Option<&Path>,
+        parsed: side_file::Parsed,
         text: &str,
-        inputs: UserInputs<'_>,
+        overrides: &Entries,
     ) -> Result<Self, String> {
-        let name = Self::path(settings).display().to_string();
-        let file = side_file::parse_with(conf_dir, &name, text, |root| {
-            Self::build(root, settings, inputs)
-        });
+        let file = parsed.read(conf_dir, |root| Self::build(root, settings, overrides));
         let file = file.map_err(|error| one_line(&error))?;
         let mut file = file.expect("a source that cannot be built records a problem");
         file.compared = match file.source.files() {
@@ -336,11 +320,7 @@ impl SourceFile {
         self.document.take()
     }
 
-    fn build(
-        root: &mut Block<'_>,
-        settings: &AuthSettings,
-        inputs: UserInputs<'_>,
-    ) -> Option<Self> {
+    fn build(root: &mut Block<'_>, settings: &AuthSettings, overrides: &Entries) -> Option<Self> {
         let path = Self::path(settings);
         let kind = settings.source;
         let names_acl_mode = root.has("acl-mode");
@@ -379,7 +359,7 @@ impl SourceFile {
                 &mut warnings,
             )?),
             AuthSource::File => {
-                let users = source::Users::read(root, path, inputs, &mut warnings, &mut located);
+                let users = source::Users::read(root, path, overrides, &mut warnings, &mut located);
                 anonymous_rules.get_or_insert_with(|| users.anonymous.clone());
                 Box::new(users)
             }

@@ -278,7 +278,7 @@ impl Loader {
         let (mut merged, is_put_back) = self.merge_document(shared, document)?;
         let outstanding = shared.outstanding(&mut merged);
         if is_put_back || merged.overrides != in_force.overrides {
-            let source = self.compile(document, &merged.overrides, &in_force.records)?;
+            let source = self.compile(document, &merged.overrides)?;
             self.put_in_force(in_force, &source);
             self.send(Some(source), None);
             in_force.overrides.clone_from(&merged.overrides);
@@ -367,12 +367,7 @@ impl Loader {
         }
         let (written, changed_by_api) = in_force.changed_by_api.take().unzip();
         let known = written.or_else(|| in_force.document.clone());
-        let source = SourceFile::read(
-            &self.settings,
-            self.conf_dir.as_deref(),
-            known,
-            &in_force.records,
-        )?;
+        let source = SourceFile::read(&self.settings, self.conf_dir.as_deref(), known)?;
         let mut source = self.usage.check(source, &self.settings)?;
         if self.checks_logins && !source.checks_logins() {
             return Err(
@@ -444,7 +439,7 @@ impl Loader {
             .as_ref()
             .filter(|_| is_put_back || !overrides.is_empty())
         {
-            *source = self.compile(document, &overrides, &records_of(source))?;
+            *source = self.compile(document, &overrides)?;
             source.take_document();
         }
         (in_force.document, in_force.overrides) = (document, overrides);
@@ -508,14 +503,9 @@ impl Loader {
         let _ = in_force.recv();
     }
 
-    fn compile(
-        &self,
-        document: &Arc<Document>,
-        overrides: &Entries,
-        earlier: &Records,
-    ) -> Result<SourceFile, String> {
+    fn compile(&self, document: &Arc<Document>, overrides: &Entries) -> Result<SourceFile, String> {
         let (conf_dir, document) = (self.conf_dir.as_deref(), document.clone());
-        SourceFile::of_document(&self.settings, conf_dir, document, overrides, earlier)
+        SourceFile::of_document(&self.settings, conf_dir, document, overrides)
     }
 
     fn path(&self) -> &Path {

@@ -4,9 +4,7 @@
 pub(super) mod checksum;
 pub(super) mod document;
 pub(super) mod edit;
-mod order;
 mod ownership;
-mod plain;
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -14,13 +12,12 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::thread;
 
 use anyhow::{Context, anyhow, ensure};
 use argh::FromArgs;
 use corqtt_port::atomic_file::{self, Durability, Ownership};
+use corqtt_settings::subcommand;
 use corqtt_settings::text::Text;
-use corqtt_settings::{side_file, subcommand};
 use corqtt_topics::acl::Permission;
 use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
 use rustix::io::Errno;
@@ -160,11 +157,13 @@ impl Command {
         let secret = self.generate.then(new_secret);
         let roles = Vec::from_iter(self.role.iter().filter(|role| !role.is_empty()).cloned());
         // the lock is not held while somebody types
-        let (before, stored) = self.prepare(&roles, secret.as_deref())?;
+        let before = self.read(None)?;
+        before.check_roles(&roles).map_err(anyhow::Error::msg)?;
+        let stored = self.new_password(&before, secret.as_deref())?;
         let path = &self.file;
         let _lock = lock(path)
             .with_context(|| format!("cannot lock the directory of {}", path.display()))?;
-        let (is_new, document) = (!path.exists(), self.read_again(before)?);
+        let (is_new, document) = (!path.exists(), self.read(Some(before))?);
         let (file, old) = (self.file.display(), document.user(name));
         ensure!(old.is_some() || !self.delete, "{file} has no user {name:?}");
         let user = (!self.delete).then(|| {
@@ -202,36 +201,11 @@ impl Command {
         Ok((done, secret))
     }
 
-    /// The file, and the result of [`Self::new_password`]. Hashing takes as long as reading 100,000 users, so both run at once.
-    fn prepare(
-        &self,
-        roles: &[String],
-        secret: Option<&str>,
-    ) -> anyhow::Result<(Arc<Document>, Option<String>)> {
-        let text = Arc::new(match self.file.try_exists() {
-            Ok(false) => String::new(),
-            _ => edit::read_text(&self.file)?,
-        });
-        let parse = |text| edit::parse(&self.file, text, None);
-        // at a terminal, a bad file is reported before the prompt; to the parser, a lone CR may begin another key
-        let may_skip_users = || !io::stdin().is_terminal() && !text.contains('\r');
-        thread::scope(|scope| {
-            let password = scope.spawn(|| {
-                let keys = may_skip_users().then(|| parse(side_file::without_users(&text).into()));
-                let keys = keys.and_then(Result::ok);
-                let keys = keys.map_or_else(|| parse(text.clone()), Ok)?;
-                keys.check_roles(roles).map_err(anyhow::Error::msg)?;
-                self.new_password(&keys, secret)
-            });
-            let document = parse(text.clone())?;
-            Ok((document, password.join().expect("it does not panic")?))
-        })
-    }
-
-    fn read_again(&self, known: Arc<Document>) -> anyhow::Result<Arc<Document>> {
+    /// A missing file is an empty one.
+    fn read(&self, known: Option<Arc<Document>>) -> anyhow::Result<Arc<Document>> {
         match self.file.try_exists() {
-            Ok(false) => edit::parse(&self.file, String::new(), Some(known)),
-            _ => edit::read(&self.file, Some(known)),
+            Ok(false) => edit::parse(&self.file, String::new(), known),
+            _ => edit::read(&self.file, known),
         }
     }
 

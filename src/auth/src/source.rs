@@ -49,7 +49,7 @@ pub(super) use jwt::{Jwt, KeyRing};
 pub(super) use mysql::read as mysql;
 #[cfg(feature = "full")]
 pub(super) use postgres::read as postgres;
-pub(super) use user_records::{Records, UserInputs};
+pub(super) use user_records::Records;
 pub(super) use users::Users;
 
 /// A request to a source. The caller drops it at its timeout.

@@ -66,17 +66,59 @@ pub fn parse_with<T>(
     text: &str,
     build: impl FnOnce(&mut Block<'_>) -> T,
 ) -> Result<T, SettingsError> {
-    let root = syntax::parse(text).map_err(|error| Problem::file(name, error.line, error.text))?;
-    let report = Report {
-        file: name,
-        conf_dir,
-        problems: RefCell::default(),
-        paths: RefCell::default(),
-    };
-    let (line, content) = root.map_or((1, Content::ABSENT), |root| (root.line, root.content));
-    let root = Field::new(&report, String::new(), Node { line, content });
-    let built = build(&mut root.block());
-    SettingsError::of(report.problems.into_inner()).map_or(Ok(built), Err)
+    Parsed::new(name, text)?.read(conf_dir, build)
+}
+
+/// A file that the YAML parser has read. It can be evaluated several times, which is much cheaper than parsing it again.
+#[derive(Clone)]
+pub struct Parsed {
+    name: String,
+    root: Node,
+}
+
+impl Parsed {
+    /// `name` is the file's name in problems.
+    ///
+    /// # Errors
+    /// The text is not YAML.
+    pub fn new(name: &str, text: &str) -> Result<Self, SettingsError> {
+        let root =
+            syntax::parse(text).map_err(|error| Problem::file(name, error.line, error.text))?;
+        let empty = Node {
+            line: 1,
+            content: Content::ABSENT,
+        };
+        Ok(Self {
+            name: name.to_owned(),
+            root: root.unwrap_or(empty),
+        })
+    }
+
+    /// As [`parse_with`].
+    ///
+    /// # Errors
+    /// The file has a problem such as an unknown key or an invalid value.
+    pub fn read<T>(
+        self,
+        conf_dir: Option<&Path>,
+        build: impl FnOnce(&mut Block<'_>) -> T,
+    ) -> Result<T, SettingsError> {
+        let report = Report {
+            file: &self.name,
+            conf_dir,
+            problems: RefCell::default(),
+            paths: RefCell::default(),
+        };
+        let built = build(&mut Field::new(&report, String::new(), self.root).block());
+        SettingsError::of(report.problems.into_inner()).map_or(Ok(built), Err)
+    }
+}
+
+impl std::fmt::Debug for Parsed {
+    /// Without the values, which may be secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Parsed").field(&self.name).finish()
+    }
 }
 
 /// A YAML text as JSON, with every scalar as a string. `None`: it is not YAML.

@@ -66,8 +66,8 @@ impl Document {
 
     /// Of the keys beside `users`, such as the top-level `acl`. `None`: there are none.
     pub(crate) fn keys_checksum(&self) -> Option<String> {
-        let tree = side_file::tree(&side_file::without_users(self.rest()));
-        let mut tree = tree.or_else(|| side_file::tree(self.rest()))?;
+        let tree = side_file::tree(&side_file::without_users(self.text()));
+        let mut tree = tree.or_else(|| side_file::tree(self.text()))?;
         let keys = tree.as_object_mut()?;
         keys.remove("users");
         (!keys.is_empty()).then(|| checksum_of(tree.to_string().as_bytes()))
@@ -105,7 +105,7 @@ impl Document {
     }
 
     fn line(&self, prefix: &str) -> Option<&str> {
-        let mut lines = self.rest().lines();
+        let mut lines = self.text().lines();
         lines.find_map(|line| Some(line.strip_prefix(prefix)?.trim_end()))
     }
 }

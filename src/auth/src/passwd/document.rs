@@ -7,13 +7,11 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, ensure};
 use corqtt_settings::AuthWay;
-use corqtt_settings::side_file::{self, Block, Field};
+use corqtt_settings::side_file::{self, Block, Field, Parsed};
 use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::order;
-use super::plain::{self, Known, Place, Rest, lines_from};
 use crate::file_rules::{ACCESS, read_access};
 use crate::password::Scheme;
 
@@ -53,18 +51,6 @@ impl User {
             tenant: read_tenant(entry),
             roles: entry.take("roles").texts(),
             acl: Vec::new(),
-        }
-    }
-
-    fn of_plain(entry: &str) -> Self {
-        let fields = plain::fields(entry);
-        let rule = |(filter, access): (&str, i64)| (filter.to_owned(), access);
-        Self {
-            password: fields.password.map(str::to_owned),
-            allow: fields.allow,
-            acl: fields.acl.into_iter().map(rule).collect(),
-            tenant: fields.tenant.map(str::to_owned),
-            roles: fields.roles.into_iter().map(str::to_owned).collect(),
         }
     }
 
@@ -124,91 +110,23 @@ pub(crate) fn read_tenant(user: &mut Block<'_>) -> Option<String> {
 pub(crate) struct Document {
     name: String,
     text: Arc<String>,
-    rest: Arc<Rest>,
+    parsed: Arc<Parsed>,
     contents: Arc<Contents>,
     /// The checksum of the users, once it was needed.
     pub(super) checksum: OnceLock<String>,
 }
 
-/// An entry that the YAML parser has not seen.
-pub(crate) struct PlainEntry<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) text: &'a str,
-    /// The number of its first line.
-    pub(crate) line: usize,
-}
-
-impl PlainEntry<'_> {
-    pub(crate) fn user(&self) -> User {
-        User::of_plain(self.text)
-    }
-}
-
-enum Slot {
-    /// It is read when it is needed.
-    Plain(Place),
-    Parsed(Box<ParsedEntry>),
-}
-
-struct ParsedEntry {
+struct Slot {
     name: String,
     user: User,
-    /// The index and the offset of its first line.
+    /// The index of its first line.
     line: usize,
-    offset: usize,
-}
-
-impl Slot {
-    fn name<'a>(&'a self, text: &'a str) -> &'a str {
-        match self {
-            Self::Plain(place) => &text[place.name.clone()],
-            Self::Parsed(entry) => &entry.name,
-        }
-    }
-
-    fn user(&self, text: &str) -> User {
-        match self {
-            Self::Plain(place) => User::of_plain(&text[place.bytes.clone()]),
-            Self::Parsed(entry) => entry.user.clone(),
-        }
-    }
-
-    fn plain_text<'a>(&self, text: &'a str) -> Option<&'a str> {
-        match self {
-            Self::Plain(place) => Some(&text[place.bytes.clone()]),
-            Self::Parsed(..) => None,
-        }
-    }
-
-    const fn origin(&self) -> Option<usize> {
-        match self {
-            Self::Plain(place) => place.origin,
-            Self::Parsed(_) => None,
-        }
-    }
-
-    fn line(&self) -> usize {
-        match self {
-            Self::Plain(place) => place.line,
-            Self::Parsed(entry) => entry.line,
-        }
-    }
-
-    /// Of its first line.
-    fn offset(&self) -> usize {
-        match self {
-            Self::Plain(place) => place.bytes.start,
-            Self::Parsed(entry) => entry.offset,
-        }
-    }
 }
 
 struct Contents {
     scheme: Scheme,
-    /// The plain ones are in the order of the file.
+    /// In the order of their names.
     slots: Vec<Slot>,
-    /// The indexes of `slots`, in the order of their names.
-    by_name: Vec<usize>,
     /// The names under `roles`.
     roles: BTreeSet<String>,
     /// Whether a user needs rules of its own to use a topic.
@@ -217,31 +135,7 @@ struct Contents {
 }
 
 impl Contents {
-    /// `None` unless the parser confirms that `plain` are further users of `text`. `earlier` is `by_name` of the earlier version.
-    fn of_parts(
-        name: &str,
-        text: &str,
-        plain: Vec<Place>,
-        rest: &Rest,
-        earlier: &[usize],
-    ) -> Option<Self> {
-        let mut contents =
-            side_file::parse(name, rest.text(), |root| Self::read(root, rest)).ok()?;
-        let lines = BTreeSet::from_iter(contents.slots.iter().map(Slot::line));
-        let mut slots: Vec<_> = plain.into_iter().map(Slot::Plain).collect();
-        slots.append(&mut contents.slots);
-        let origins = slots.iter().map(Slot::origin);
-        contents.by_name = order::by_name(origins, earlier, |at| slots[at].name(text))?;
-        contents.slots = slots;
-        (rest.runs.iter().all(|line| lines.contains(line))).then_some(contents)
-    }
-
-    /// In the order of their names.
-    fn users(&self) -> impl Iterator<Item = &Slot> {
-        self.by_name.iter().map(|at| &self.slots[*at])
-    }
-
-    fn read(root: &mut Block<'_>, rest: &Rest) -> Self {
+    fn read(root: &mut Block<'_>) -> Self {
         for key in ["mosquitto-passwords", "mosquitto-acl"] {
             let field = root.take(key);
             if field.is_present() {
@@ -252,24 +146,17 @@ impl Contents {
         }
         let checks_rules =
             AuthWay::of_key(root, "acl-mode").is_none_or(|mode| mode == AuthWay::Username);
-        let offsets = rest.offsets_in_file();
-        let user = |(name, entry): (String, Field<'_>)| {
-            let line = entry.line() - 1;
-            Slot::Parsed(Box::new(ParsedEntry {
-                name,
-                user: User::read(entry),
-                line: rest.line_in_file(line),
-                // the parser also takes a lone CR for a line end
-                offset: offsets[line.min(offsets.len() - 1)],
-            }))
+        let slot = |(name, entry): (String, Field<'_>)| Slot {
+            name,
+            line: entry.line() - 1,
+            user: User::read(entry),
         };
         let scheme = Scheme::read(root, Scheme::Auto);
         let mut users = root.take("users").entries();
         users.sort_by(|(one, _), (other, _)| one.cmp(other));
         let contents = Self {
             scheme,
-            by_name: Vec::from_iter(0..users.len()),
-            slots: users.into_iter().map(user).collect(),
+            slots: users.into_iter().map(slot).collect(),
             roles: root
                 .take("roles")
                 .entries()
@@ -297,81 +184,24 @@ impl Contents {
 
 impl Document {
     pub(crate) fn parse(name: &str, text: impl Into<Arc<String>>) -> anyhow::Result<Self> {
-        Self::parse_with(name, &text.into(), std::iter::empty(), &[])
-    }
-
-    /// As [`Self::parse`] for another version of this file. Plain entries before and behind the change are only compared.
-    pub(super) fn parse_next(
-        &self,
-        name: &str,
-        text: impl Into<Arc<String>>,
-    ) -> anyhow::Result<Self> {
-        let text: Arc<String> = text.into();
-        let Contents { slots, by_name, .. } = &*self.contents;
-        let known = slots
-            .iter()
-            .enumerate()
-            .filter_map(|(at, slot)| match slot {
-                Slot::Plain(place) => place.find_in(at, &self.text, &text),
-                Slot::Parsed(_) => None,
-            });
-        Self::parse_with(name, &text, known, by_name)
-    }
-
-    fn parse_with(
-        name: &str,
-        text: &Arc<String>,
-        known: impl Iterator<Item = Known>,
-        earlier: &[usize],
-    ) -> anyhow::Result<Self> {
-        let (plain, rest) = plain::split(text, known);
-        let parts =
-            (!rest.is_whole()).then(|| Contents::of_parts(name, text, plain, &rest, earlier));
-        match parts.flatten() {
-            Some(contents) => Ok(Self::new(name, text.clone(), rest, contents)),
-            None => Self::parse_whole(name, text.clone()),
-        }
-    }
-
-    fn parse_whole(name: &str, text: Arc<String>) -> anyhow::Result<Self> {
-        let rest = Rest::whole(&text);
-        let contents = side_file::parse(name, &text, |root| Contents::read(root, &rest))?;
-        Ok(Self::new(name, text, rest, contents))
-    }
-
-    fn new(name: &str, text: Arc<String>, rest: Rest, contents: Contents) -> Self {
-        Self {
+        let text = text.into();
+        let parsed = Parsed::new(name, &text)?;
+        let contents = parsed.clone().read(None, Contents::read)?;
+        Ok(Self {
             name: name.to_owned(),
             text,
-            rest: Arc::new(rest),
+            parsed: Arc::new(parsed),
             contents: Arc::new(contents),
             checksum: OnceLock::new(),
-        }
+        })
     }
 
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
-    /// The text without the [`Self::plain_entries`]. It has all comments that fill a line.
-    pub(super) fn rest(&self) -> &str {
-        self.rest.text()
-    }
-
-    /// The text with empty lines in place of the [`Self::plain_entries`].
-    pub(crate) fn spaced_rest(&self) -> String {
-        self.rest.spaced()
-    }
-
-    /// In the order of their names.
-    pub(crate) fn plain_entries(&self) -> impl Iterator<Item = PlainEntry<'_>> {
-        self.contents.users().filter_map(|slot| {
-            Some(PlainEntry {
-                text: slot.plain_text(&self.text)?,
-                name: slot.name(&self.text),
-                line: slot.line() + 1,
-            })
-        })
+    pub(crate) fn parsed(&self) -> &Parsed {
+        &self.parsed
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = (String, Option<User>)> {
@@ -381,20 +211,15 @@ impl Document {
 
     /// The entries that give this file the users of `other`.
     pub(crate) fn changes_to(&self, other: &Self) -> BTreeMap<String, Option<User>> {
-        let (own, its) = (self.text(), other.text());
-        let (mut changes, mut slots) = (Vec::new(), self.contents.users().peekable());
-        let removal = |slot: &Slot| (slot.name(own).to_owned(), None);
-        for wanted in other.contents.users() {
-            let (name, written) = (wanted.name(its), wanted.plain_text(its));
-            while let Some(slot) = slots.next_if(|slot| slot.name(own) < name) {
+        let (mut changes, mut slots) = (Vec::new(), self.contents.slots.iter().peekable());
+        let removal = |slot: &Slot| (slot.name.clone(), None);
+        for wanted in &other.contents.slots {
+            while let Some(slot) = slots.next_if(|slot| slot.name < wanted.name) {
                 changes.push(removal(slot));
             }
-            let is_same = |slot: &Slot| {
-                written.is_some() && slot.plain_text(own) == written
-                    || slot.user(own) == wanted.user(its)
-            };
-            if !(slots.next_if(|slot| slot.name(own) == name)).is_some_and(is_same) {
-                changes.push((name.to_owned(), Some(wanted.user(its))));
+            let own = slots.next_if(|slot| slot.name == wanted.name);
+            if own.is_none_or(|slot| slot.user != wanted.user) {
+                changes.push((wanted.name.clone(), Some(wanted.user.clone())));
             }
         }
         changes.into_iter().chain(slots.map(removal)).collect()
@@ -406,23 +231,23 @@ impl Document {
 
     /// In order.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.contents.users().map(|slot| slot.name(&self.text))
+        self.contents.slots.iter().map(|slot| &*slot.name)
     }
 
     /// In the order of their names.
     pub(crate) fn users(&self) -> impl Iterator<Item = (&str, User)> {
-        let slots = self.contents.users();
-        slots.map(|slot| (slot.name(&self.text), slot.user(&self.text)))
+        let slots = self.contents.slots.iter();
+        slots.map(|slot| (&*slot.name, slot.user.clone()))
     }
 
     pub(crate) fn user(&self, name: &str) -> Option<User> {
-        self.slot(name).map(|slot| slot.user(&self.text))
+        self.slot(name).map(|slot| slot.user.clone())
     }
 
     fn slot(&self, name: &str) -> Option<&Slot> {
-        let Contents { slots, by_name, .. } = &*self.contents;
-        let found = by_name.binary_search_by(|at| slots[*at].name(&self.text).cmp(name));
-        found.ok().map(|at| &slots[by_name[at]])
+        let slots = &self.contents.slots;
+        let found = slots.binary_search_by(|slot| slot.name.as_str().cmp(name));
+        found.ok().map(|at| &slots[at])
     }
 
     /// Whether a cluster takes retired passwords from this file.
@@ -453,18 +278,21 @@ impl Document {
         let line =
             |&(prefix, value): &(&str, Option<&str>)| Some([prefix, value?, line_end].concat());
         let mut text = String::from_iter(comments.iter().filter_map(line));
+        let count = text.lines().count();
         let is_old = |line: &&str| comments.iter().any(|(prefix, _)| line.starts_with(prefix));
-        let has_others = |below: &str| below.lines().any(|line| is_old(&line));
-        if self
-            .rest()
-            .strip_prefix(&text)
-            .is_some_and(|below| !has_others(below))
-        {
-            return self;
-        }
+        let lines = || self.text.split_inclusive('\n');
         text.reserve(self.text.len());
-        text.extend(self.text.split_inclusive('\n').filter(|line| !is_old(line)));
-        match self.parse_next(&self.name, text) {
+        text.extend(lines().filter(|line| !is_old(line)));
+        // to the parser, a lone CR ends a comment
+        let is_old_comment = |line: &str| is_old(&line) && !line.trim_end().contains('\r');
+        if lines().take(count).all(is_old_comment) && lines().filter(is_old).count() == count {
+            // only the first lines change, and they stay comments
+            return Self {
+                text: Arc::new(text),
+                ..self
+            };
+        }
+        match Self::parse(&self.name, text) {
             Ok(new) => Self {
                 checksum: self.checksum,
                 ..new
@@ -475,7 +303,7 @@ impl Document {
     }
 
     fn line_end(&self) -> &'static str {
-        if self.rest().contains("\r\n") {
+        if self.text.contains("\r\n") {
             "\r\n"
         } else {
             "\n"
@@ -500,20 +328,11 @@ impl Document {
     ) -> anyhow::Result<Self> {
         let (text, has_lines) = self.edit(entries)?;
         let is_as_intended = |edited: &Self| {
-            // a slot with an origin has the bytes that it had here
-            let mut unknown = (edited.contents.slots.iter()).filter(|slot| slot.origin().is_none());
-            let is_kept = |slot: &Slot| {
-                let name = slot.name(&edited.text);
-                entries.contains_key(name) || self.user(name) == Some(slot.user(&edited.text))
-            };
-            let others = |file: &Self| {
-                let named = entries.keys().filter_map(|name| file.slot(name));
-                file.contents.slots.len() - named.count()
-            };
             let is_met = |(name, wanted): (&String, &Option<User>)| edited.user(name) == *wanted;
-            unknown.all(is_kept) && others(edited) == others(self) && entries.iter().all(is_met)
+            let changes = self.changes_to(edited);
+            changes.keys().all(|name| entries.contains_key(name)) && entries.iter().all(is_met)
         };
-        let edited = has_lines.then(|| self.parse_next(&self.name, text).ok());
+        let edited = has_lines.then(|| Self::parse(&self.name, text).ok());
         edited.flatten().filter(is_as_intended).with_context(|| {
             format!(
                 "cannot edit {}: write `users:` on a line of its own, and begin each user on a new line below it; edit a user with a YAML anchor by hand",
@@ -525,7 +344,10 @@ impl Document {
     /// The new text, and whether each user has lines of its own.
     fn edit(&self, entries: &BTreeMap<String, Option<User>>) -> anyhow::Result<(String, bool)> {
         let (old, line_end) = (self.text(), self.line_end());
-        let firsts = || self.contents.slots.iter().map(Slot::offset);
+        let starts = Vec::from_iter(lines_from(old, 0).map(|(bytes, _)| bytes.start));
+        // the parser also takes a lone CR for a line end, and so may count more lines
+        let offset = |slot: &Slot| starts.get(slot.line).copied().unwrap_or(old.len());
+        let firsts = || self.contents.slots.iter().map(offset);
         // an entry at the margin shares its line with `users:` or with other keys
         let has_lines = firsts().all(|at| old[at..].starts_with(' '));
         let mut changes = Vec::new();
@@ -539,7 +361,7 @@ impl Document {
         let indent = " ".repeat(indent);
         for (name, user) in entries {
             let slot = self.slot(name);
-            let replaced = slot.map_or(end..end, |slot| extent(old, slot.offset()));
+            let replaced = slot.map_or(end..end, |slot| extent(old, offset(slot)));
             let mut new = String::new();
             if let Some(user) = user {
                 let comments = old[replaced.clone()].lines().filter_map(comment_of);
@@ -567,6 +389,14 @@ impl Document {
         );
         Ok((text, has_lines))
     }
+}
+
+/// The lines from the offset `start` on, each with its bytes and its line end.
+fn lines_from(text: &str, mut start: usize) -> impl Iterator<Item = (Range<usize>, &str)> {
+    text[start..].split_inclusive('\n').map(move |line| {
+        start += line.len();
+        (start - line.len()..start, line)
+    })
 }
 
 fn indentation(line: &str) -> usize {
@@ -612,8 +442,6 @@ fn users_heading(text: &str) -> (Range<usize>, String) {
 
 #[cfg(test)]
 mod tests {
-    use xxhash_rust::xxh3::xxh3_64_with_seed;
-
     use super::*;
 
     const FILE: &str = "# plant\nusers:\n    ann: {password: a,\n      allow: false}\n    # night shift\n    bob:\n      password: b\n\nacl: {\"x/#\": 1}\n";
@@ -668,142 +496,23 @@ mod tests {
         );
     }
 
-    /// Each user with the index and the offset of its line, or the error.
-    fn outcome(
-        parsed: anyhow::Result<Document>,
-    ) -> Result<Vec<(String, User, [usize; 2])>, String> {
-        let parsed = parsed.map_err(|error| error.to_string())?;
-        let text = parsed.text();
-        let user = |slot: &Slot| {
-            let start = [slot.line(), slot.offset()];
-            (slot.name(text).to_owned(), slot.user(text), start)
-        };
-        Ok(parsed.contents.users().map(user).collect())
-    }
-
-    const PLAIN: &str = "users: # all\n  a:\n  b:\n    password: $6$x,y=\n  \"c d\":\n    password: \"p #\" # old\n    allow: false\n    tenant: 't'\n    roles: [\"r\", s]\n\n  # e\n  e:\n    roles:\n    - r\n    acl:\n      a/#: read\n      \"+\": 3\n  f:\n    roles: r\n  g:\nacl:\n  z: 1\n";
-
     #[test]
-    fn plain_entries_bypass_the_parser_and_the_rest_keeps_its_lines() {
-        let document = Document::parse("users.yml", PLAIN.to_owned()).expect("a valid file");
-        let names = Vec::from_iter(document.plain_entries().map(|entry| entry.name));
-        assert_eq!(names, ["b", "c d", "e", "f"]);
-        let spaced = document.spaced_rest();
-        assert_eq!(spaced.lines().count(), PLAIN.lines().count());
-        let mut pairs = spaced.lines().zip(PLAIN.lines());
-        assert!(pairs.all(|(kept, line)| kept == line || kept.is_empty()));
-    }
-
-    #[test]
-    fn each_small_change_of_plain_entries_is_read_as_the_parser_reads_it() {
-        let signs = (0..128).map(char::from).filter(|c| !c.is_alphanumeric());
-        let signs = signs.filter(|c| !c.is_control() || "\0\t\r\n".contains(*c));
-        let words = [
-            "",
-            "b",
-            "ä",
-            "null",
-            " #",
-            ": ",
-            "\r\n",
-            "\r    allow: no",
-            "\n  b:",
-            "\n    roles: x",
-            "\n      +: 1",
-        ];
-        let pieces = Vec::from_iter(signs.map(String::from).chain(words.map(String::from)));
-        for at in 0..PLAIN.len() {
-            for (piece, end) in pieces.iter().flat_map(|it| [(it, at), (it, at + 1)]) {
-                let text = [&PLAIN[..at], piece, &PLAIN[end..]].concat();
-                let whole = Document::parse_whole("users.yml", text.clone().into());
-                let split = Document::parse("users.yml", text.clone());
-                assert_eq!(outcome(split), outcome(whole), "{text:?}");
-            }
-        }
-    }
-
-    /// Takes `draw(bound)`, a number below the bound.
-    fn random_file(draw: &mut impl FnMut(usize) -> usize) -> String {
-        let bodies = [
-            "",
-            "    password: \"p #\" # old\n    allow: false\n",
-            "    password: $6$x,y=\n    tenant: 't'\n",
-            "    roles: [\"r\", s]\n",
-            "    roles:\n    - r\n    acl:\n      a/#: read\n      \"+\": 3\n",
-            "    roles: r\n\n  # ä\n",
-            "    password: |\n      p\n",
-        ];
-        let entry = |number| format!("  u{}{number}:\n{}", draw(9), bodies[draw(bodies.len())]);
-        format!(
-            "users:\n{}acl:\n  z: 1\n",
-            String::from_iter((0..9).map(entry))
-        )
-    }
-
-    /// Replaces a few bytes or lines by a piece of YAML, or by another part of the text.
-    fn mutate(text: &str, draw: &mut impl FnMut(usize) -> usize) -> String {
-        let pieces = [
-            "",
-            " ",
-            "  ",
-            "\n",
-            "\r\n",
-            "#",
-            "\"",
-            "'",
-            "[",
-            "{",
-            "- ",
-            "&a ",
-            "|\n",
-            "  n:\n",
-            "users:\n",
-            "---\n",
-            "    allow: true\n",
-            "    password: \"\n",
-            "ä",
-        ];
-        let starts = Vec::from_iter(lines_from(text, 0).map(|(bytes, _)| bytes.start));
-        let mut range = || {
-            if draw(2) == 0 {
-                let first = draw(starts.len());
-                return starts[first]..starts[(first + draw(4)).min(starts.len() - 1)];
-            }
-            let start = text.floor_char_boundary(draw(text.len()));
-            start..text.floor_char_boundary(start + draw(3))
-        };
-        let (replaced, copied) = (range(), range());
-        let piece = pieces.get(draw(2 * pieces.len())).copied();
-        let piece = piece.unwrap_or_else(|| &text[copied]);
-        [&text[..replaced.start], piece, &text[replaced.end..]].concat()
-    }
-
-    #[test]
-    fn each_version_of_a_random_file_is_read_as_the_parser_reads_it() {
-        let whole =
-            |text: &str| outcome(Document::parse_whole("users.yml", text.to_owned().into()));
-        for seed in 0..300 {
-            let mut draws = 0u64;
-            let mut draw = |bound: usize| {
-                draws += 1;
-                let drawn = xxh3_64_with_seed(&draws.to_le_bytes(), seed) % bound as u64;
-                usize::try_from(drawn).expect("it is below a usize")
-            };
-            let mut document = Document::parse("users.yml", random_file(&mut draw)).expect("valid");
-            for _ in 0..6 {
-                let text = mutate(document.text(), &mut draw);
-                let (expected, next) =
-                    (whole(&text), document.parse_next("users.yml", text.clone()));
-                document = next.as_ref().unwrap_or(&document).clone();
-                assert_eq!(outcome(next), expected, "seed {seed}: {text:?}");
-                let afresh = Document::parse("users.yml", text.clone());
-                assert_eq!(outcome(afresh), expected, "seed {seed}: {text:?}");
-            }
+    fn users_are_found_at_their_lines_after_the_comments_have_changed() {
+        let mut document = Document::parse("users.yml", FILE.to_owned()).expect("a valid file");
+        for (value, first) in [
+            (Some("1"), "# sum: 1\n"),
+            (Some("longer"), "# sum: longer\n"),
+            (None, ""),
+        ] {
+            document = document.with_comments(&[("# sum: ", value)]);
+            let without = document.with_users(&[("bob".to_owned(), None)].into());
+            let rest = FILE.replace("    bob:\n      password: b\n", "");
+            assert_eq!(without.expect("removed").text(), [first, &rest].concat());
         }
     }
 
     #[test]
-    fn an_edit_among_plain_entries_keeps_all_other_bytes() {
+    fn an_edit_among_unsorted_entries_keeps_all_other_bytes() {
         let entry =
             |name: &str, password: &str| format!("  \"{name}\":\n    password: \"{password}\"\n");
         let names = ["e", "a", "d", "b", "c"];

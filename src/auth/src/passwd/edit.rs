@@ -16,7 +16,7 @@ use crate::edit::{Edit, EditError, Listed};
 pub(crate) type Entry = Option<User>;
 pub(crate) type Entries = BTreeMap<String, Entry>;
 
-/// `text`, the file at `path`. `known` is an earlier version of that file, which saves most of the work.
+/// `text`, the file at `path`. It is not parsed again if it is that of `known`.
 pub(crate) fn parse(
     path: &Path,
     text: impl Into<Arc<String>>,
@@ -25,8 +25,7 @@ pub(crate) fn parse(
     let (name, text): (_, Arc<String>) = (path.display().to_string(), text.into());
     match known {
         Some(known) if known.text() == *text => Ok(known),
-        Some(known) => known.parse_next(&name, text).map(Arc::new),
-        None => Document::parse(&name, text).map(Arc::new),
+        _ => Document::parse(&name, text).map(Arc::new),
     }
 }
 
@@ -37,7 +36,7 @@ pub(crate) fn read(path: &Path, known: Option<Arc<Document>>) -> anyhow::Result<
     parse(path, read_text(path)?, known)
 }
 
-pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
+fn read_text(path: &Path) -> anyhow::Result<String> {
     side_file::read_yaml(path).with_context(|| format!("cannot read {}", path.display()))
 }
 

@@ -59,43 +59,27 @@ impl Contents {
                 format!("the tenant of {name:?} is not valid, so this user is refused; {rule}");
             self.warnings.add(file, line, text);
         }
-        self.check_roles(name, &user.roles, file, line);
-        let draft = self.draft_with(name, user, rules, scheme);
-        self.drafts.insert(name.into(), draft);
-    }
-
-    /// Warns of a role that the file lacks. Returns whether it has all.
-    pub(super) fn check_roles(
-        &mut self,
-        name: &str,
-        roles: &[String],
-        file: &Path,
-        line: usize,
-    ) -> bool {
-        let unknown = roles.iter().find(|role| !self.roles.has(role));
-        if let Some(role) = unknown {
+        if let Some(role) = user.roles.iter().find(|role| !self.roles.has(role)) {
             let text = format_args!(
                 "the role {role:?} of {name:?} is not under roles, so this user is refused"
             );
             self.warnings.add(file, line, text);
         }
-        unknown.is_none()
+        let draft = self.draft(name, user, rules, scheme);
+        self.drafts.insert(name.into(), draft);
     }
 
     /// Replaces what the file has under `name`.
     pub(super) fn override_user(&mut self, name: &str, user: Option<&User>, scheme: &Scheme) {
-        let draft = self.draft(name, user.cloned().unwrap_or_default(), scheme);
-        self.drafts.insert(name.into(), draft);
-    }
-
-    pub(super) fn draft(&mut self, name: &str, user: User, scheme: &Scheme) -> Draft {
+        let user = user.cloned().unwrap_or_default();
         let rule =
             |(filter, access): &(String, i64)| Rule::new(filter, Permission::from_number(*access));
         let rules = user.acl.iter().map(rule).collect();
-        self.draft_with(name, user, rules, scheme)
+        let draft = self.draft(name, user, rules, scheme);
+        self.drafts.insert(name.into(), draft);
     }
 
-    fn draft_with(&mut self, name: &str, user: User, rules: Vec<Rule>, scheme: &Scheme) -> Draft {
+    fn draft(&mut self, name: &str, user: User, rules: Vec<Rule>, scheme: &Scheme) -> Draft {
         // an empty entry is no user
         let account = (user.is_account() || !rules.is_empty()).then(|| {
             let stored = user.password.as_ref();

@@ -1,19 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The compiled users of a source's files. A new version of a users file shares the records of its unchanged entries.
+//! The compiled users of a source's files.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
-use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Account;
 use super::contents::{Contents, Draft};
 use crate::interner::Interner;
-use crate::passwd::document::Document;
-use crate::passwd::edit::Entries;
-use crate::password::Scheme;
 use crate::roles::{Membership, Roles};
 
 /// The roles of a user. Users with the same roles and `deny` rules share one value.
@@ -31,78 +27,31 @@ pub(super) struct Record {
     pub(super) rules: Option<Arc<Rules>>,
     pub(super) member: Option<Arc<Member>>,
     pub(super) digest: u64,
-    /// Of the text of a plain entry that got no warning. Only such a record is used again.
-    text_hash: Option<u128>,
-}
-
-/// Where the users of a users file come from, beside the text that the parser has read.
-#[derive(Clone, Copy)]
-pub(crate) struct UserInputs<'a> {
-    /// Has the plain entries, which that text lacks.
-    pub(crate) document: Option<&'a Document>,
-    /// They count instead of the file's entries.
-    pub(crate) overrides: &'a Entries,
-    pub(crate) earlier: &'a Records,
 }
 
 #[derive(Default)]
 pub(crate) struct Records {
     /// In the order of their names.
-    records: Vec<Arc<Record>>,
-    /// Of the keys beside `users`, on which each record depends.
-    keys_checksum: Option<String>,
+    records: Vec<Record>,
 }
 
 impl Records {
-    /// Compiles the drafts of `contents`, and the plain entries. Warnings go to `contents`.
-    pub(super) fn new(
-        contents: &mut Contents,
-        inputs: UserInputs<'_>,
-        (scheme, matching): (&Scheme, Matching),
-        path: &Path,
-    ) -> Self {
+    /// Takes the drafts of `contents`, and compiles them.
+    pub(super) fn new(contents: &mut Contents, matching: Matching) -> Self {
         let mut compiler = Compiler::new(contents, matching);
         let drafts = std::mem::take(&mut contents.drafts).into_iter();
-        let mut records = Vec::from_iter(
-            drafts.map(|(name, draft)| compiler.record(name, draft, &contents.roles, None)),
-        );
-        let keys_checksum = inputs.document.and_then(Document::keys_checksum);
-        let earlier = match inputs.earlier.keys_checksum == keys_checksum {
-            true => &inputs.earlier.records[..],
-            false => &[],
-        };
-        let mut earlier = earlier.iter().peekable();
-        let entries = inputs
-            .document
-            .into_iter()
-            .flat_map(Document::plain_entries);
-        for entry in entries.filter(|entry| !inputs.overrides.contains_key(entry.name)) {
-            while earlier.next_if(|known| *known.name < *entry.name).is_some() {}
-            let text_hash = Some(xxh3_128(entry.text.as_bytes()));
-            if let Some(known) = earlier.next_if(|known| known.text_hash == text_hash) {
-                records.push(known.clone());
-                continue;
-            }
-            let (user, unusable) = (entry.user(), contents.unusable.len());
-            let has_roles = contents.check_roles(entry.name, &user.roles, path, entry.line);
-            let draft = contents.draft(entry.name, user, scheme);
-            let text_hash = text_hash.filter(|_| has_roles && contents.unusable.len() == unusable);
-            records.push(compiler.record(entry.name.into(), draft, &contents.roles, text_hash));
-        }
-        // this merges the two sorted parts
-        records.sort_by(|one, other| one.name.cmp(&other.name));
+        let records = drafts.map(|(name, draft)| compiler.record(name, draft, &contents.roles));
         Self {
-            records,
-            keys_checksum,
+            records: records.collect(),
         }
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Record> {
         let found = (self.records).binary_search_by(|record| (*record.name).cmp(name));
-        found.ok().map(|at| &*self.records[at])
+        found.ok().map(|at| &self.records[at])
     }
 
-    pub(super) fn all(&self) -> &[Arc<Record>] {
+    pub(super) fn all(&self) -> &[Record] {
         &self.records
     }
 
@@ -134,24 +83,17 @@ impl Compiler {
         }
     }
 
-    fn record(
-        &mut self,
-        name: Box<str>,
-        draft: Draft,
-        roles: &Roles,
-        text_hash: Option<u128>,
-    ) -> Arc<Record> {
+    fn record(&mut self, name: Box<str>, draft: Draft, roles: &Roles) -> Record {
         let joined = || Rules::with_common(&draft.rules, &self.common, self.matching);
         let rules = (!draft.rules.is_empty()).then(joined);
-        Arc::new(Record {
+        Record {
             digest: digest(&name, &draft),
             rules: rules.map(|rules| self.rules.intern(rules)),
             member: (!draft.roles.is_empty())
                 .then(|| self.member(draft.roles, &draft.rules, roles)),
             account: draft.account,
             name,
-            text_hash,
-        })
+        }
     }
 
     /// A role is judged on its own, so the common `deny` rules and the user's own are joined into each.

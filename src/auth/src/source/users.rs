@@ -8,10 +8,11 @@ use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Matching, Rules};
 
 use super::contents::Contents;
-use super::user_records::{Member, Records, UserInputs, digest_of_rules};
+use super::user_records::{Member, Records, digest_of_rules};
 use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
 use crate::edit::Listed;
 use crate::file_rules::read_rules;
+use crate::passwd::edit::Entries;
 use crate::password::{Scheme, Stored};
 use crate::roles::Roles;
 
@@ -35,11 +36,11 @@ impl Users {
     /// Begins the warning about a file without users.
     pub(crate) const NO_USERS: &str = "there are no users";
 
-    /// `located` gets the warnings that name their own file and line.
+    /// `overrides` count instead of the file's entries. `located` gets the warnings that name their own file and line.
     pub(crate) fn read(
         root: &mut Block<'_>,
         path: &Path,
-        inputs: UserInputs<'_>,
+        overrides: &Entries,
         warnings: &mut Vec<String>,
         located: &mut Vec<String>,
     ) -> Self {
@@ -58,7 +59,7 @@ impl Users {
         for (name, user) in users.entries() {
             contents.read_user(&name, user, &scheme, path);
         }
-        for (name, user) in inputs.overrides {
+        for (name, user) in overrides {
             contents.override_user(name, user.as_ref(), &scheme);
         }
         mosquitto::read_passwords(&passwords, &scheme, &mut contents);
@@ -74,7 +75,7 @@ impl Users {
         }
         let nameless = contents.drafts.get("").into_iter().flat_map(|it| &it.rules);
         let anonymous = Rules::new(nameless.chain(&contents.patterns).cloned(), matching);
-        let records = Records::new(&mut contents, inputs, (&scheme, matching), path);
+        let records = Records::new(&mut contents, matching);
         if let Some(first) = contents.unusable.first() {
             let count = contents.unusable.len();
             warnings.push(format!(
