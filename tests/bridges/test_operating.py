@@ -163,7 +163,7 @@ def test_a_mistake_is_logged_once_and_messages_wait(bed, mistake, words):
     [
         ([bridge(1, rule("#", "both"))], 0, "hub to mqtt://127.0.0.1:1"),
         ([bridge(1883, rule("a/#", remote="copy/"))], 0, "1 out, 0 in"),
-        ([bridge(1, {"filter": "a"})], 0, "a rule without qos forwards at up to QoS 1"),
+        ([bridge(1, {"filter": "a"})], 0, "1 out, 0 in"),
         ([bridge(1883, rule("#", remote="copy/"))], 1, "would loop"),
         ([bridge(1, rule("a/#")), bridge(1, rule("+/b", "in"), name="back")], 1, "would loop"),
         ([bridge(1, rule("a/#/b"))], 1, "is no topic filter"),

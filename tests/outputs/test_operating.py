@@ -1,16 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `status`, `ctl outputs`, the metrics and `--check` tell an operator of outputs."""
+"""What `status`, `ctl outputs` and the metrics tell an operator of outputs."""
 
 import re
-import subprocess
 import time
 
 import pytest
-import yaml
 
-from bridges.brokers import bridge, rule
-from harness import DEADLINE
-from harness.broker import binary
 from outputs.cases import LITTLE_ROOM, QUEUED_BYTES, each
 from outputs.letters import Picky
 from outputs.site import SIZE
@@ -105,26 +100,3 @@ def test_a_large_dead_letter_can_be_read_whole(new_site, stack):
     (listed,) = site.until(lambda: site.publish(name="good", root="picky", size=0) and read(), "the event is a dead letter")
     (whole,) = read(id=listed["id"])
     assert (len(listed["payload"]), len(whole["payload"])) == (16 << 10, listed["payload_bytes"])
-
-
-def test_check_names_the_outputs_that_now_refuse(tmp_path):
-    def named(**limits):
-        webhook = {"url": "http://127.0.0.1:1/", "events": ["message.publish"]}
-        sink = {"topics": ["t"], "influxdb": {"url": "http://127.0.0.1:1", "bucket": "b", "measurement": "m"}}
-        chosen = {"name": "chosen", "queue-full": "drop-oldest"}
-        webhooks = [webhook | {"name": "plain"}, webhook | {"name": "chosen", "buffer": {"full": "drop-oldest"}}]
-        bridges = [bridge(1, rule("t"), name="plain"), bridge(1, rule("t")) | chosen, bridge(1, rule("in", "in"), name="inbound")]
-        groups = [{"group": "plain", "filter": "t"}, {"group": "chosen", "filter": "t", "queue-full": "drop-oldest"}]
-        settings = {
-            "events": {"webhooks": [*webhooks, {"name": "presence", "url": webhook["url"]}]},
-            "sinks": [sink | {"name": "archive"}, sink | chosen | {"name": "latest"}],
-            "mqtt": {"bridges": bridges, "shared": {"declared": groups}, "limits": limits},
-        }
-        (path := tmp_path / "corqtt.yml").write_text(yaml.safe_dump(settings))
-        command = [binary(), "--conf", path, "--check"]
-        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE, check=False)
-        assert done.returncode == 0, done.stdout
-        return set(re.findall(r"(\S+) refuses QoS 1 and 2 publishers when its queue is full", done.stdout + done.stderr))
-
-    assert named() == {"webhook/plain", "sink/archive", "bridge/plain", "group/$share/plain/t"}
-    assert named(**{"queue-full": "drop-oldest"}) == {"webhook/plain"}

@@ -14,7 +14,7 @@ use corqtt_events::kafka;
 use corqtt_redis::Connector;
 use corqtt_settings::ineffective::{self, Selector};
 use corqtt_settings::{
-    Address, AuthWay, EventName, Level, Limit, ListenerSettings, ListenerSocket, OPTIONAL_DIRS,
+    Address, AuthWay, Level, Limit, ListenerSettings, ListenerSocket, OPTIONAL_DIRS,
     OPTIONAL_VARIABLES, Settings, SettingsError, StorageSync, StorageWay, without_secrets,
 };
 use corqtt_tls as tls;
@@ -294,7 +294,7 @@ fn list_limit_and_log(settings: &Settings, item: &mut impl FnMut(&str, &dyn Disp
     }
 }
 
-/// Tells a site whose scripts rely on loopback that they need a login.
+/// Says that loopback is not enough for a change, unless the settings ask for a login anyway.
 fn local_callers_note(settings: &Settings) -> Option<String> {
     let is_open = |listener: &ListenerSettings| {
         let is_local = match &listener.socket {
@@ -311,49 +311,17 @@ fn local_callers_note(settings: &Settings) -> Option<String> {
     })
 }
 
-/// Names the bridges that behave otherwise than before 0.7.0.
-fn bridge_notes(settings: &Settings) -> Vec<String> {
-    let mut notes = Vec::new();
-    for bridge in &settings.mqtt_bridges {
-        let name = &bridge.name;
-        if bridge.has_default_qos {
-            notes.push(format!("bridge {name}: a rule without qos forwards at up to QoS 1, and queues messages during an outage; before 0.7.0 it meant qos: 0"));
-        }
-        if !bridge.has_client_id && settings.storage.way == StorageWay::Memory {
-            notes.push(format!("bridge {name}: the memory store cannot keep a client id, so one is derived; write client-id for a fixed one, or client-id: corqtt-{name} for the one before 0.7.0"));
-        }
+/// Names what the memory store cannot keep for bridges and outputs.
+fn memory_store_notes(settings: &Settings, has_kafka: bool) -> Vec<String> {
+    if settings.storage.way != StorageWay::Memory {
+        return Vec::new();
     }
-    notes
-}
-
-/// Names the outputs whose queues behave otherwise than before 0.7.0.
-fn output_notes(settings: &Settings, has_kafka: bool) -> Vec<String> {
-    let mut refusing = Vec::new();
-    if settings.mqtt.limits.outputs.queue_full.is_none() {
-        let sinks = settings.sinks.iter().map(|sink| sink.output());
-        let bridges = (settings.mqtt_bridges.iter()).filter_map(|bridge| bridge.output());
-        for (name, terms) in sinks.chain(bridges) {
-            if terms.queue_full.is_none() && !terms.filters.is_empty() {
-                refusing.push((name, "queue-full"));
-            }
-        }
-        for group in &settings.mqtt.groups.declared {
-            if group.queue_full.is_none() {
-                refusing.push((format!("group/{}", group.filter), "queue-full"));
-            }
-        }
-    }
-    let webhooks = &settings.events.webhooks;
-    for webhook in webhooks {
-        if !webhook.has_full && webhook.selection.events.contains(&EventName::Publish) {
-            refusing.push((webhook.output().0, "buffer.full"));
-        }
-    }
-    let mut notes = Vec::from_iter(refusing.into_iter().map(|(name, key)| {
-        format!("{name} refuses QoS 1 and 2 publishers when its queue is full; before 0.7.0 it dropped its oldest messages, which its {key}: drop-oldest chooses")
+    let without_id = (settings.mqtt_bridges.iter()).filter(|bridge| !bridge.has_client_id);
+    let mut notes = Vec::from_iter(without_id.map(|bridge| {
+        format!("bridge {}: the memory store cannot keep a client id, so one is derived; write client-id for a fixed one", bridge.name)
     }));
-    if settings.storage.way == StorageWay::Memory && (has_kafka || !webhooks.is_empty()) {
-        notes.push("with the memory store, the queues of webhooks and Kafka and the dead letters are in memory, and a restart loses them; before 0.7.0 they had files; choose another storage-way to keep them".to_owned());
+    if has_kafka || !settings.events.webhooks.is_empty() {
+        notes.push("with the memory store, the queues of webhooks and Kafka and the dead letters are in memory, and a restart loses them; choose another storage-way to keep them".to_owned());
     }
     notes
 }
@@ -380,14 +348,12 @@ fn add_remarks(
     let expiring = tls::expiry::warnings();
     let of_http = local_callers_note(settings);
     let of_rules = auth.map(|auth| auth.notes(settings)).unwrap_or_default();
-    let of_bridges = bridge_notes(settings);
-    let of_outputs = output_notes(settings, bridge.is_some());
+    let of_store = memory_store_notes(settings, bridge.is_some());
     let notes: Vec<_> = notices
         .chain(&expiring)
         .chain(&of_rules)
         .chain(&of_http)
-        .chain(&of_bridges)
-        .chain(&of_outputs)
+        .chain(&of_store)
         .collect();
     if !notes.is_empty() {
         text.push_str("notes:\n");

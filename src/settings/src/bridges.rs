@@ -65,8 +65,6 @@ view! {
         pub alpn: Vec<String> = "mqtt.bridges[].tls.alpn",
         pub outbound: Vec<Rule>,
         pub inbound: Vec<Rule>,
-        /// A rule has no `qos`.
-        pub has_default_qos: bool,
     }
 }
 

@@ -42,8 +42,6 @@ view! {
         /// `Some(0)`: the queue is in memory only.
         pub disk_bytes: Option<u64>,
         pub full: BufferFull = "events.webhooks[].buffer.full",
-        /// `buffer.full` is written.
-        pub has_full: bool,
     }
 }
 

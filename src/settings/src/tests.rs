@@ -60,13 +60,6 @@ fn meaning(mut settings: Settings) -> Settings {
     settings.notices.clear();
     settings.in_force = serde_json::Value::Null;
     settings.access_warnings.clear();
-    // only the notes of `--check` read these
-    for bridge in &mut settings.mqtt_bridges {
-        bridge.has_default_qos = false;
-    }
-    for webhook in &mut settings.events.webhooks {
-        webhook.has_full = false;
-    }
     // these repeat what is written, and would hide a setting that has no effect
     settings.compared = Compared::default();
     settings.paths.clear();

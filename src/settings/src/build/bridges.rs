@@ -94,7 +94,6 @@ fn bridge(
     let state_topic = values
         .text(&key("notification-topic"))
         .unwrap_or_else(|| default_state_topic(&client_id));
-    let mut rules = values.items(&key("topics")).iter();
     let tenant = values.text(&key("tenant"));
     let bridge = MqttBridgeSettings {
         proxy: proxy.transpose()?,
@@ -107,7 +106,6 @@ fn bridge(
         client_id,
         has_client_id: values.text(&key("client-id")).is_some(),
         has_state_topic: values.text(&key("notification-topic")).is_some(),
-        has_default_qos: rules.any(|(_, rule)| rule.named(&key("topics[].qos")).is_none()),
         outbound,
         inbound,
         ..View::read(values)

@@ -90,7 +90,6 @@ impl Builder<'_> {
             selection: self.selection(item),
             headers: self.headers(item),
             identity: certificate.zip(own_key),
-            has_full: values.named(&key("buffer.full")).is_some(),
             directory: path("buffer.path")
                 .unwrap_or_else(|| directory.join("webhooks").join(&webhook.name)),
             ..webhook
