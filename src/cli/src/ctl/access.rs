@@ -10,7 +10,7 @@ use super::args::{BanOrder, Rules, UserCommand};
 use super::context::{Context, part, with_query};
 use super::exit::{self, Exit, may_be_stored};
 use super::output::{Column, find, items, plain, tell};
-use super::{common_rules, status, user_import};
+use super::{common_rules, user_import};
 
 const BANS_ROUTE: &str = "/api/v1/bans";
 const USERS_ROUTE: &str = "/api/v1/auth/users";
@@ -102,7 +102,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> Result<()> {
         } => {
             let route = route(&user)?;
             let is_taken = format!("{user} exists; users passwd and users acl change a user");
-            // before a password is asked for, and for a broker of 0.6.0, which would replace the user
+            // before a password is asked for
             if exists(ctl, &user)? {
                 let own = ctl.get(&of_name(USERS_ROUTE, &user))?;
                 return Err(Exit::Failed.because(match find(&own, "username", &user).is_object() {
@@ -222,13 +222,10 @@ fn delete_user(ctl: &Context, user: &str, route: &str) -> Result<()> {
     Ok(())
 }
 
-/// Names the ways in and the sessions that a deletion does not reach, as far as the caller may read them.
+/// Names the ways in that a deletion does not reach, as far as the caller may read them.
 fn warn_of_what_is_left(ctl: &Context, user: &str) {
     let left = ctl.get(&of_name(ALL_USERS_ROUTE, user)).unwrap_or_default();
-    for other in items(&left)
-        .iter()
-        .filter(|other| other["username"] == user)
-    {
+    for other in items(&left) {
         tell(&format!(
             "warning: the source {} has a user {user} too, who can still log in",
             plain(&other["source"])
@@ -241,16 +238,9 @@ fn warn_of_what_is_left(ctl: &Context, user: &str) {
             "warning: a certificate for {user} needs no user, and now logs in even if the user was disabled; revoke it, or ban the user"
         ));
     }
-    let nodes = status::nodes(ctl).unwrap_or_default();
-    for node in nodes.iter().filter(|node| node["version"] == "0.6.0") {
-        tell(&format!(
-            "warning: {} runs 0.6.0, and keeps the sessions of {user}; delete the user again after the upgrade",
-            plain(&node["node"])
-        ));
-    }
 }
 
-/// The route that lists the users of one name. A broker of 0.6.0 answers it with all users.
+/// The route that lists the users of one name.
 fn of_name(route: &str, user: &str) -> String {
     with_query(route, &[("username", Some(user))])
 }

@@ -147,8 +147,7 @@ fn delete_all(ctl: &Context, subject: &Subject, preview: &Value) -> Result<(u64,
     loop {
         let answer = ctl.ask(Method::DELETE, &path)?;
         deleted += number(&answer["deleted"]);
-        // a broker of 0.6.0 has no field `repeat`
-        if !(answer["repeat"].as_bool()).unwrap_or_else(|| answer["complete"] == false) {
+        if answer["repeat"] != true {
             return Ok((deleted, answer));
         }
         tell(&format!(

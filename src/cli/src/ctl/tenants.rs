@@ -69,16 +69,12 @@ pub(super) fn run(ctl: &Context, command: Option<TenantCommand>) -> Result<()> {
 
 fn add(ctl: &Context, order: &TenantOrder) -> Result<()> {
     let name = &order.name;
-    let is_taken = || Exit::Failed.because(format!("{name} exists; tenants set changes it"));
-    // a broker of 0.6.0 would change the tenant
-    match ctl.get(&route(name)?) {
-        Err(error) if exit::status(&error) == Some(404) => {}
-        found => return found.and_then(|_| Err(is_taken())),
-    }
     confirm_reuse(ctl, name)?;
     let confirmed = with_query(&route(name)?, &[("confirm", Some("true"))]);
     match ctl.create(Method::PUT, &confirmed, &quotas(order)) {
-        Err(error) if exit::unmet_precondition(&error).is_some() => Err(is_taken()),
+        Err(error) if exit::unmet_precondition(&error).is_some() => {
+            Err(Exit::Failed.because(format!("{name} exists; tenants set changes it")))
+        }
         answer => report(ctl, &answer?, name, "added"),
     }
 }
@@ -148,12 +144,10 @@ fn show(ctl: &Context, name: &str) -> Result<()> {
 }
 
 fn change(ctl: &Context, name: &str, body: &Value, done: &str) -> Result<()> {
-    // a broker of 0.6.0 would create the tenant
-    ctl.get(&route(name)?)?;
     match ctl.update(Method::PUT, &route(name)?, body) {
-        Err(error) if exit::unmet_precondition(&error).is_some() => {
-            Err(Exit::NotFound.because(format!("{name} has been deleted")))
-        }
+        Err(error) if exit::unmet_precondition(&error).is_some() => Err(Exit::NotFound.because(
+            format!("there is no tenant {name}; corqtt ctl tenants lists them"),
+        )),
         answer => report(ctl, &answer?, name, done),
     }
 }
