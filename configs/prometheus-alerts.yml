@@ -265,11 +265,6 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses or drops messages for the output {{ $labels.output }}; corqtt ctl status names its limit"
-      - alert: CorqttBacklogLost
-        expr: corqtt_cluster_backlog_lost_messages > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} reports a node of 0.6.0 that was removed with unsent events or dead letters; see corqtt ctl backlogs"
       - alert: CorqttLinkDown
         expr: corqtt_link_up == 0
         for: 2m

@@ -398,7 +398,6 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     }
     if let Some(cluster) = &parts.cluster {
         tokio::spawn(queries.clone().answer_peers(cluster.statistics_asked()));
-        tokio::spawn(http::inventory::forget_own(cluster.clone()));
     }
     if let Some((admin, cluster)) = parts.auth_admin.clone().zip(parts.cluster.clone()) {
         tokio::spawn(admin.follow(cluster));

@@ -204,17 +204,6 @@ impl DeadLetters {
         }
     }
 
-    /// Stores the letters that a node of 0.6.0 hands over, and drops none for them.
-    pub(crate) async fn store_old(&self, values: Vec<(String, Vec<u8>)>) -> Result<(), NotStored> {
-        let values = Vec::from_iter(
-            values
-                .into_iter()
-                .map(|(source, value)| from_old(&source, value)),
-        );
-        self.await_migration().await;
-        self.lists.append(&values).await
-    }
-
     /// No letter that the source has now has a higher id.
     #[must_use]
     pub fn last_id(&self, source: &str, owner: Option<&Owner>) -> Option<u64> {

@@ -28,8 +28,6 @@ mod keeper;
 mod ledger;
 mod lists;
 mod migration;
-#[cfg(feature = "full")]
-pub mod old_page;
 mod outlets;
 mod shutdown;
 mod spools;

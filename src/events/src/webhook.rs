@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use crate::dead_letters::{DeadLetters, NotResent, OTHER_TENANT};
 use crate::delivery::{BufferFile, Driver, Metrics, Options, Orders, Reader};
 use crate::lists::Lists;
-use crate::spools::{NotStored, Spools};
+use crate::spools::Spools;
 use courier::Courier;
 pub use endpoint::Endpoint;
 use exporter::HttpExporter;
@@ -119,14 +119,6 @@ impl Webhook {
 
     pub(super) fn is_client_waiting(&self, client_id: &str) -> bool {
         self.waiting.contains(client_id)
-    }
-
-    /// Stores the waiting events that a node of 0.6.0 hands over.
-    pub(super) async fn store_old_waiting(
-        &self,
-        values: Vec<(String, Vec<u8>)>,
-    ) -> Result<(), NotStored> {
-        self.waiting.store_old(values).await
     }
 
     /// Sends the event `webhook.test` once, past the queue. Returns the status, or why the request has failed.

@@ -20,7 +20,6 @@ mod extract;
 mod files;
 mod groups;
 mod health;
-pub(crate) mod inventory;
 mod login;
 pub(crate) mod losses;
 mod openapi;

@@ -30,7 +30,6 @@ use self::outputs::Outputs;
 pub(crate) use self::report::{LOSS_SHOWN, NodeProblem};
 use self::report::{Part, Report};
 use self::setup::Setup;
-use super::inventory::{self, Inventory};
 use super::sources::Sources;
 use super::wording::counted;
 
@@ -97,12 +96,11 @@ async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
     let process = Process {
         log_lines_dropped: log_lines_dropped(),
     };
-    let lost_backlogs = Vec::from_iter(cluster.iter().flat_map(inventory::losses));
     let lifecycle = Lifecycle {
         is_joining: queries.phase() == Phase::Joining,
         is_shutting_down: sources.is_shutting_down(),
     };
-    let parts: [&dyn Part; 12] = [
+    let parts: [&dyn Part; 11] = [
         &lifecycle,
         cluster,
         store,
@@ -113,7 +111,6 @@ async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
         &bridges,
         &Outputs(sources),
         dead_letters,
-        &lost_backlogs,
         &process,
     ];
     Report::of(&parts, losses)
@@ -429,15 +426,6 @@ impl Part for DeadLetters {
             );
             to.append_count("dead letters", size.count);
         }
-    }
-}
-
-/// Of a node of 0.6.0 that was removed.
-impl Part for Inventory {
-    fn report(&self, to: &mut Report<'_>) {
-        let node = &self.node;
-        to.about(format!("the removed node {node}"), "nodes");
-        to.warning(true, &format!("has taken along {self}; if its disk is left, let it join again with that disk, which gets them back; then, or to accept the loss, run corqtt ctl backlogs --dismiss {node}"));
     }
 }
 

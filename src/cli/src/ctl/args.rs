@@ -170,9 +170,9 @@ pub(super) enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// List what waits on each node for webhooks and Kafka, and what removed nodes of 0.6.0 have taken along
+    /// List what waits on each node for webhooks and Kafka, and its dead letters
     Backlogs {
-        /// Stop reporting the loss of this removed node's backlogs
+        /// Always fails with exit code 5, since no backlog is reported as lost
         #[arg(long, value_name = "NODE")]
         dismiss: Option<String>,
     },

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::args::RebalanceOrder;
 use super::context::{Context, Progress, part};
 use super::exit::{self, Exit};
-use super::output::{Column, find, items, plain, print, print_table, tell};
-use super::{backlogs, login, status};
+use super::output::{Column, find, items, plain, print, print_table};
+use super::{login, status};
 
 const MEMBERS_ROUTE: &str = "/api/v1/cluster/nodes";
 const STORES_ROUTE: &str = "/api/v1/cluster/stores";
@@ -216,12 +216,6 @@ pub(super) fn remove(
             Err(Exit::Failed.because(format!("{loss}; {step}, and --give-up-store gives them up")))
         }
     })?;
-    // no question, because scripts remove a dead node without --yes
-    if let Some(backlog) = backlogs::of_member(ctl, node) {
-        tell(&format!(
-            "warning: {node} alone has {backlog}; keep its disk, and see corqtt ctl status"
-        ));
-    }
     if let Some(loss) = loss {
         ctl.confirm(&format!("{loss}; the removal gives that up"))?;
     }
@@ -265,11 +259,6 @@ fn leave(
         ))),
         _ => Ok(Progress::Waiting(format!("{node} hands its sessions over"))),
     })?;
-    if let Some(backlog) = backlogs::of_removed(ctl, node) {
-        tell(&format!(
-            "{node} has taken along {backlog}; keep its disk, and see corqtt ctl status"
-        ));
-    }
     let answer = json!({"removed": node, "sessions_lost": 0});
     ctl.changed(&answer, &format!("removed {node}"))
 }

@@ -24,7 +24,7 @@ use super::group::{Group, Item};
 use crate::delivery::Reader;
 use crate::lists::{ALL, Lists, Value};
 use crate::migration::ListsFile;
-use crate::spools::{NotStored, RETRY};
+use crate::spools::RETRY;
 
 const CLIENTS_MAX: usize = 10_000;
 /// How many clients are tried at a time, and how much of each one's events is read at a time.
@@ -76,16 +76,6 @@ impl Waiting {
             old.move_into(&self.lists, |client_id, value| encode(client_id, &[&value]))
                 .await;
         }
-    }
-
-    /// Stores values in the form of a release before 0.7.0, which lack the client id and have it as their list's name.
-    pub(super) async fn store_old(&self, values: Vec<(String, Vec<u8>)>) -> Result<(), NotStored> {
-        let values = Vec::from_iter(
-            values
-                .iter()
-                .map(|(client_id, value)| encode(client_id, &[value])),
-        );
-        self.lists.append(&values).await
     }
 
     pub(super) fn is_empty(&self) -> bool {

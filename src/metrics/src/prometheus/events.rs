@@ -65,10 +65,11 @@ pub fn of_events(status: &Status) -> Option<String> {
     Some(page.0)
 }
 
-pub fn of_lost_backlogs(count: u64) -> String {
+/// A constant, which stays for the alerts that read it.
+pub fn of_lost_backlogs() -> String {
     let mut page = Page(String::new());
-    let help = "events, Kafka records and dead letters that removed nodes of 0.6.0 have taken along, until an operator dismisses them";
-    page.single("corqtt_cluster_backlog_lost_messages", Gauge, help, count);
+    let help = "always 0, since a node's backlogs are in its store";
+    page.single("corqtt_cluster_backlog_lost_messages", Gauge, help, 0_u64);
     page.0
 }
 

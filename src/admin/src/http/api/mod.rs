@@ -185,7 +185,6 @@ pub(super) fn routes() -> (OpenApiRouter<Arc<Sources>>, Permissions) {
 /// What peers may ask this node.
 pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &adoption::COPY_AGE,
-    &backlogs::STORE_BACKLOG,
     &bridges::BRIDGES,
     &comparison::CLOCK,
     &comparison::PROFILE,
@@ -227,7 +226,6 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &local::queue::QUEUE,
     &local::ranking::DESCRIBE,
     &local::ranking::RANK,
-    &local::ranking::RANK_OFFLINE,
     &local::rebalance::REBALANCE,
     &local::rebalance::SEND_AWAY,
     &local::retained::RETAINED,

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::{IntoParams, ToSchema};
 
-use super::backlogs;
 use super::local::membership::{LAST_MEMBER, LEAVE};
 use super::nodes::{find_member, no_member};
 use super::peers::held_by;
@@ -59,7 +58,6 @@ pub(super) async fn preview(
             let row = &dead(&status, &name)?.row;
             let mut losses = stranded_by_dead(proposer, row).await;
             losses.extend(own_loss(proposer, row).map(|(loss, _)| loss));
-            losses.extend(backlog_loss(proposer, &name));
             losses
         }
     };
@@ -212,14 +210,6 @@ fn own_loss(proposer: &Proposer, row: &NodeRow) -> Option<(String, String)> {
     })
 }
 
-fn backlog_loss(proposer: &Proposer, name: &str) -> Option<String> {
-    // `corqtt ctl` cuts the text at its last semicolon
-    let backlog = backlogs::of_member(proposer, name)?.replace(';', ",");
-    Some(format!(
-        "these are on {name} alone, and are lost with it: {backlog}"
-    ))
-}
-
 /// The answer to the removal of a dead node without `force`.
 async fn ask_for_force(proposer: &Proposer, row: &NodeRow) -> Failure {
     let stranded = stranded_by_dead(proposer, row).await;
@@ -237,9 +227,7 @@ async fn ask_for_force(proposer: &Proposer, row: &NodeRow) -> Failure {
             "start it again to keep that copy, or give it up with ?force=true".to_owned(),
         ),
     };
-    let backlog = backlog_loss(proposer, &row.name).map(|loss| format!(". Also, {loss}"));
-    let (losses, backlog) = (losses.join(", and "), backlog.unwrap_or_default());
-    Failure::conflict(format!("{losses}; {step}{backlog}"))
+    Failure::conflict(format!("{}; {step}", losses.join(", and ")))
 }
 
 async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Value, Failure> {
@@ -249,14 +237,13 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
         return Err(ask_for_force(proposer, row).await);
     }
     let (sessions, _) = held_by(proposer, row);
-    let backlog = backlogs::of_member(proposer, name);
     let removed = proposer.remove_node(row.node, row.boot).await;
     if !removed.map_err(not_agreed)? {
         return Err(Failure::conflict(format!(
             "{name} has come back meanwhile; stop it first, and wait until /cluster/ms says so"
         )));
     }
-    log::warn!(node = name, sessions = sessions, backlog = backlog.as_deref().unwrap_or("none"); "a dead node was removed from the cluster");
+    log::warn!(node = name, sessions = sessions; "a dead node was removed from the cluster");
     Ok(json!({"removed": name, "sessions_lost": sessions}))
 }
 

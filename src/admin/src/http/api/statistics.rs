@@ -17,9 +17,9 @@ use tokio::time::timeout;
 
 use super::request::NodeRequest;
 use crate::http::error::{Answer, Failure};
+use crate::http::groups;
 use crate::http::outputs::shown_name;
 use crate::http::sources::{Shared, Sources};
-use crate::http::{groups, inventory};
 
 /// How long a scrape waits for the figures of the shared groups.
 const GROUPS_MAX: Duration = Duration::from_secs(2);
@@ -81,8 +81,7 @@ pub(super) async fn prometheus(State(sources): Shared) -> Result<Response, Failu
             .as_deref()
             .map(prometheus::of_dead_letters),
     );
-    let lost = sources.cluster.as_ref().map(inventory::lost_messages);
-    text.extend(lost.map(prometheus::of_lost_backlogs));
+    text.extend(sources.cluster.is_some().then(prometheus::of_lost_backlogs));
     let outputs = sources.outputs().into_iter();
     text += &prometheus::outputs::text(outputs.map(|output| (shown_name(&output), output)));
     text.extend(sources.api.delayed().map(prometheus::delayed::text));

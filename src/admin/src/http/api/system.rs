@@ -33,8 +33,7 @@ pub(crate) struct System {
     version: String,
     started_at: String,
     shards: usize,
-    /// The store in use, also if `storage-way` is not written. Empty from a node of 0.6.0.
-    #[serde(default)]
+    /// The store in use, also if `storage-way` is not written.
     store: String,
     listeners: Vec<ListenerInfo>,
     /// When each file of certificates expires.

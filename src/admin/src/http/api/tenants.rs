@@ -51,7 +51,7 @@ pub(super) const CHANGE_TENANT: NodeRequest<(String, TenantChange), Changed> =
     NodeRequest::slow("ChangeTenant", |sources, (name, change)| {
         Box::pin(change_here(sources, name, change, Precondition::None))
     });
-/// A request of its own, since a node of 0.6.0 must not make the change without the precondition.
+/// The same with a precondition.
 pub(super) const CHANGE_TENANT_IF: NodeRequest<(String, TenantChange, Precondition), Changed> =
     NodeRequest::slow("ChangeTenantIf", |sources, (name, change, precondition)| {
         Box::pin(change_here(sources, name, change, *precondition))

@@ -129,8 +129,8 @@ mod tests {
     #[test]
     fn an_older_release_is_a_note_at_first() {
         for (age, is_note) in [(Duration::ZERO, true), (UPGRADE_STEP_MAX, false)] {
-            let expected = [(format!("it runs version {OWN}, but b runs 0.6.0"), is_note)];
-            assert_eq!(reported(&[(OWN, 0), ("0.6.0", 0)], age), expected);
+            let expected = [(format!("it runs version {OWN}, but b runs 0.7.0"), is_note)];
+            assert_eq!(reported(&[(OWN, 0), ("0.7.0", 0)], age), expected);
         }
     }
 }

@@ -26,12 +26,11 @@ const showBacklog = context.isAdmin ? waitingTable(find('#backlog'), BACKLOG, wh
 let wasFound = false;
 
 /**
- * @param {import('../lib/payload.js').Message & {id?: string, topic: string, arrived_at: string | null, declined: boolean, qos: number}} message
+ * @param {import('../lib/payload.js').Message & {id: string, topic: string, arrived_at: string | null, declined: boolean, qos: number}} message
  * @param {number} index
  */
 function messageRow(message, index) {
-  // A node of 0.6.0 gives its messages no id.
-  const readWhole = message.id ? () => get(`${BACKLOG}/message`, { ...which, id: message.id }) : undefined;
+  const readWhole = () => get(`${BACKLOG}/message`, { ...which, id: message.id });
   const cells = {
     arrived: time(message.arrived_at ?? 0),
     topic: lines(literal(message.topic), message.declined && status('warn', 'Declined')),

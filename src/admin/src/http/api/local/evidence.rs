@@ -94,7 +94,6 @@ pub(crate) struct Problem {
     /// Empty unless an access rule decides. It is the present one.
     pub(crate) rule: String,
     /// An access rule decided, and the present rules allow it.
-    #[serde(default)]
     pub(crate) allowed_now: bool,
     /// The full output that refused the last of these messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]

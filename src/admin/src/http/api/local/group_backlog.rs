@@ -57,9 +57,8 @@ pub(crate) struct Entry {
 /// A message in a backlog. In a list, its payload is cut at 16 KiB.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct WaitingMessage {
-    /// For `/api/v1/group/backlog/message`. A node of 0.6.0 gives none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    id: Option<String>,
+    /// For `/api/v1/group/backlog/message`.
+    id: String,
     topic: String,
     qos: u8,
     /// When it joined the backlog on its node, to the second. Null if that is not known.
@@ -83,7 +82,7 @@ impl WaitingMessage {
         let message = queued.message.as_ref()?;
         let (topic, arrived_secs) = topic_and_arrival(queued)?;
         Some(Self {
-            id: Some(format!("{}-{}", key_of(segment), queued.seq)),
+            id: format!("{}-{}", key_of(segment), queued.seq),
             topic: sources.scope.written(topic),
             qos: queued.delivery.qos.bits(),
             arrived_at: arrived_secs.map(|secs| rfc3339(secs * 1000)),

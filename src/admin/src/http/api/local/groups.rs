@@ -53,13 +53,10 @@ pub(crate) struct Member {
     /// Its unacknowledged messages of the group.
     held: u32,
     /// For how long it has held the oldest of those on this connection.
-    #[serde(default)]
     held_seconds: u64,
     /// That is at least a sixtieth of the group's `ack-timeout`, so it may hang.
-    #[serde(default)]
     holds_long: bool,
     /// It has joined a declared group with QoS 0, and gets no job.
-    #[serde(default)]
     excluded: bool,
     /// How many messages it may hold now. Null at QoS 0, without a connection, and before its first message.
     window: Option<u32>,

@@ -33,7 +33,6 @@ pub(crate) struct Reading {
     pub(crate) from: u64,
     pub(crate) limit: usize,
     /// Only the message at `from`, with its whole payload.
-    #[serde(default)]
     pub(crate) is_single: bool,
 }
 

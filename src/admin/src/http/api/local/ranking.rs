@@ -28,11 +28,6 @@ pub(crate) const RANK: NodeRequest<(Selection, Window), Found<Rank>> =
     NodeRequest::scan("Rank", |sources, (selection, window)| {
         Box::pin(rank(sources, selection, window))
     });
-/// The name under which a node of 0.6.0 sends [`RANK`] with `offline_for`.
-pub(crate) const RANK_OFFLINE: NodeRequest<(Selection, Window), Found<Rank>> =
-    NodeRequest::scan("RankOffline", |sources, (selection, window)| {
-        Box::pin(rank(sources, selection, window))
-    });
 pub(crate) const DESCRIBE: NodeRequest<Vec<Rank>, Vec<(usize, Client)>> =
     NodeRequest::quick("Describe", |sources, ranks| {
         Box::pin(describe(sources, ranks))
