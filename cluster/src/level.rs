@@ -20,17 +20,7 @@ impl ProtocolLevel {
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self(10);
     /// The level of the previous release. A node refuses peers below it, and raises a stored level to it before it serves.
-    pub const MINIMUM: Self = Self(9);
-    /// A node delivers from spools, and knows which outputs of other nodes are full.
-    pub const OUTPUTS: Self = Self(10);
-    /// A node tells whether it leaves its cluster for good, or only stops.
-    pub(crate) const DEPARTURES: Self = Self(10);
-    /// An ordered group has a home that lends its jobs, and a job's record follows it to other nodes.
-    pub const GROUP_HOMES: Self = Self(10);
-    /// The record of a user has roles, and one record may import many users.
-    pub const USER_ROLES: Self = Self(10);
-    /// A node publishes the messages of delay queues when they are due.
-    pub(crate) const DELAY_QUEUES: Self = Self(10);
+    pub const MINIMUM: Self = Self(10);
 }
 
 /// The levels that have changed the state machine. They stay for good, because a stored log replays under the rules of its time.

@@ -14,7 +14,6 @@ use tokio::task::AbortHandle;
 
 use super::admin::{AdminRequest, Body};
 use super::announce::{Pushed, held_bytes};
-use super::hello::level_of;
 use super::metrics::{CoreMetrics, StatisticsAsked};
 use super::requests::{self, HandOverService};
 use super::shared::Shared;
@@ -94,11 +93,6 @@ impl Proposer {
     #[must_use]
     pub fn protocol_level(&self) -> ProtocolLevel {
         self.shared.raft.look(Machine::protocol_level)
-    }
-
-    /// The highest protocol level that a peer speaks; `None` without a link to it.
-    pub(crate) fn protocol_level_of(&self, peer: NodeId) -> Option<ProtocolLevel> {
-        level_of(&self.shared.peers, peer)
     }
 
     /// This node's Raft id.

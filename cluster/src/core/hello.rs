@@ -16,7 +16,7 @@ const VERSION: u8 = 2;
 /// The reason for refusing a peer below the cluster's protocol level. Both ends log this text.
 pub(super) const TOO_OLD: &str = "a node of an older release than the cluster's protocol level allows; upgrade that node to the release of the others";
 /// The reason for refusing a peer below [`ProtocolLevel::MINIMUM`]. Both ends log this text.
-const TOO_FAR_BEHIND: &str = "a node of a release before 0.6.0, from which a cluster cannot be upgraded node by node; stop all nodes, and then start them on the new release";
+const TOO_FAR_BEHIND: &str = "a node of a release before 0.7.0, from which a cluster cannot be upgraded node by node; stop all nodes, and then start them on the new release";
 
 /// How a node introduces itself at the beginning of a link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,8 +12,7 @@ use super::records::RecordError;
 use super::requests::{IS_LEAVING, IS_RUNNING};
 use super::shared::Shared;
 use crate::entry::{Entry, Incarnation, NodeId};
-use crate::level::ProtocolLevel;
-use crate::machine::{Answer, Machine, NodeRow};
+use crate::machine::{Answer, NodeRow};
 
 /// A member that takes longer to answer counts as down. Its link alone would look alive for seconds after its end.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -91,11 +90,7 @@ impl Shared {
             (Some(is_running), Some(self.is_about_to_leave()))
         } else {
             let ask = async |kind| self.peers.ask(node, kind, &(), ANSWER_MAX).await.ok();
-            if self.raft.look(Machine::protocol_level) < ProtocolLevel::DEPARTURES {
-                (ask(IS_RUNNING).await, None)
-            } else {
-                join(ask(IS_RUNNING), ask(IS_LEAVING)).await
-            }
+            join(ask(IS_RUNNING), ask(IS_LEAVING)).await
         };
         match (is_running, is_leaving) {
             (_, Some(true)) => Activity::Leaving,

@@ -113,7 +113,7 @@ impl HandOvers {
         left.until == 0 && !left.may_send && is_empty()
     }
 
-    /// Tells the peers that this node leaves, because release 0.6.0 sends an ordered group's messages to a node without a route.
+    /// Tells the peers that this node leaves, so that they no longer wait for it to found an ordered group's home.
     /// Returns a log index from which they match nothing for this node that its routes do not ask for.
     async fn announce_leaving(&self) -> Outcome<u64> {
         let tell = |peer| self.ask_peer(peer, &Question::Leaving);

@@ -296,7 +296,6 @@ impl HandOvers {
         proposer.spawn(hand_overs.clone().watch_silence());
         proposer.spawn(hand_overs.clone().run_periodic_work());
         proposer.spawn(hand_overs.clone().keep_tidy());
-        proposer.spawn(hand_overs.clone().take_spools_of_older_peers());
         if hand_overs.holder.estates.is_some() || proposer.replication().is_some() {
             proposer.spawn(hand_overs.clone().watch_dead_nodes());
         }

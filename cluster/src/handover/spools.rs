@@ -1,10 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Moves spools so that their events keep their order: all to one node, and those of a lane one after the other.
-//!
-//! Nodes below [`ProtocolLevel::OUTPUTS`] store spools whole but deliver nothing from them, so spools are kept away from those.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use compact_str::CompactString;
 use corqtt_port::handover::{SessionKind, SpoolName};
@@ -12,10 +9,8 @@ use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
 use super::give::LEAVE_PERIOD;
-use super::{AT_ONCE, HandOverError, HandOvers, MOMENT, Question, TIDY_PERIOD};
+use super::{AT_ONCE, HandOverError, HandOvers, MOMENT, Question};
 use crate::entry::NodeId;
-use crate::level::ProtocolLevel;
-use crate::tick::next_tick;
 
 impl HandOvers {
     /// Those spools of these nodes that may move now, side by side.
@@ -38,8 +33,7 @@ impl HandOvers {
             peers.retain(|peer| self.is_linked(*peer));
             takers.retain(|taker| peers.contains(taker));
             if takers.is_empty() && !spools.is_empty() {
-                let with_level = |peer| Some((peer, self.proposer.protocol_level_of(peer)?));
-                takers = in_order_of_offers(peers.into_iter().filter_map(with_level).collect());
+                takers = peers;
             }
             let Some(&taker) = takers.first() else {
                 sleep(LEAVE_PERIOD).await;
@@ -65,48 +59,6 @@ impl HandOvers {
             sleep(if has_moved { MOMENT } else { LEAVE_PERIOD }).await;
         }
     }
-
-    /// Takes the spools that older peers have adopted, until the cluster can have no such peer.
-    pub(super) async fn take_spools_of_older_peers(self: Arc<Self>) {
-        while self.proposer.protocol_level() < ProtocolLevel::OUTPUTS {
-            next_tick(TIDY_PERIOD).await;
-            while self.take_next_spools_of_older_peers().await {
-                sleep(MOMENT).await;
-            }
-        }
-    }
-
-    /// Leaves that to the node with the lowest id among those that deliver from spools. Returns whether a spool has moved.
-    async fn take_next_spools_of_older_peers(self: &Arc<Self>) -> bool {
-        let (me, others) = (self.proposer.me(), self.proposer.others());
-        let mut older = Vec::new();
-        for &peer in &others {
-            match self.proposer.protocol_level_of(peer) {
-                Some(level) if level < ProtocolLevel::OUTPUTS => older.push(peer),
-                Some(_) if peer < me => return false,
-                _ => {}
-            }
-        }
-        // an older peer adopts in any order, so the first spool of a lane may still be the dead node's
-        let is_older = |node: Option<NodeId>| node.is_some_and(|node| older.contains(&node));
-        let mut holders = others;
-        self.proposer.with_tables(|tables| {
-            holders.retain(|node| older.contains(node) || is_older(tables.adopter_if_dead(*node)));
-        });
-        let mut spools = self.next_spools_of(&holders);
-        self.proposer.with_tables(|tables| {
-            spools.retain(|client_id| is_older(tables.holder_of(client_id)));
-        });
-        let take = |client_id: CompactString| async move {
-            let _permit = self.background_permits.acquire().await;
-            // the next round repeats a failed hand-over
-            self.holder.lease.is_current()
-                && !self.proposer.is_shutting_down()
-                && self.take(&client_id).await.is_ok()
-        };
-        let takes = stream::iter(spools).map(take).buffer_unordered(AT_ONCE);
-        takes.collect::<Vec<bool>>().await.contains(&true)
-    }
 }
 
 /// The oldest spool of each lane. An output's logs wait for its lists, which have a webhook's earlier events.
@@ -127,25 +79,9 @@ fn next_to_move(mut spools: Vec<CompactString>) -> Vec<CompactString> {
     next
 }
 
-/// The peers that deliver from spools, and then the others.
-fn in_order_of_offers(mut peers: Vec<(NodeId, ProtocolLevel)>) -> Vec<NodeId> {
-    peers.sort_by_key(|(_, level)| *level < ProtocolLevel::OUTPUTS);
-    peers.into_iter().map(|(peer, _)| peer).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use std::num::NonZeroU64;
-
     use super::*;
-
-    #[test]
-    fn an_older_peer_is_offered_a_spool_last() {
-        let [old, first, second] = [1, 2, 3].map(|id| NodeId(NonZeroU64::new(id).unwrap()));
-        let (older, current) = (ProtocolLevel(9), ProtocolLevel::OUTPUTS);
-        let peers = vec![(old, older), (first, current), (second, current)];
-        assert_eq!(in_order_of_offers(peers), [first, second, old]);
-    }
 
     #[test]
     fn lanes_move_side_by_side_oldest_first_and_lists_before_logs() {

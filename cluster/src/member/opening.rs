@@ -30,18 +30,6 @@ impl Member {
             self.replica.held_wills().enable();
             self.replica.allow_group_backlogs();
         }
-        if !self.replica.has_group_homes()
-            && let Some(proposer) = self.proposer.get()
-            && proposer.protocol_level() >= ProtocolLevel::GROUP_HOMES
-        {
-            self.replica.allow_group_homes();
-        }
-        if !self.replica.has_delay_queues()
-            && let Some(proposer) = self.proposer.get()
-            && proposer.protocol_level() >= ProtocolLevel::DELAY_QUEUES
-        {
-            self.replica.allow_delay_queues();
-        }
     }
 
     /// Called whenever the lease is extended. The first call spawns [`Self::open`].

@@ -187,7 +187,7 @@ pub(super) enum ChunkError {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Cause {
-    /// Only 0.6.0 sends this, followed by details that are left unread.
+    /// No node sends this. It keeps the numbers of the other variants.
     Storage,
     Panicked,
     Stopped,
@@ -208,7 +208,7 @@ impl From<RaftError<Types>> for Rejection {
     }
 }
 
-/// The bytes are those of 0.6.0, which sent the messages of openraft 0.9.
+/// The bytes are those of the previous release.
 #[cfg(test)]
 pub(crate) mod tests {
     use std::collections::BTreeSet;

@@ -93,7 +93,7 @@ mod tests {
     use crate::raft::wire::tests::{APPEND_REQUEST, META, VOTE_REQUEST, VOTE_RESPONSE, meta, vote};
 
     #[test]
-    fn requests_keep_the_bytes_of_0_6_0() -> Result<(), InvalidQuestion> {
+    fn requests_keep_the_bytes_of_the_previous_release() -> Result<(), InvalidQuestion> {
         let append = Request::Append {
             request: read(APPEND_REQUEST)?,
             sizes: vec![4],
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_keep_the_bytes_of_0_6_0() -> Result<(), InvalidQuestion> {
+    fn answers_keep_the_bytes_of_the_previous_release() -> Result<(), InvalidQuestion> {
         let answers: [(Answer, &[&[u8]]); 5] = [
             (
                 Answer::Last(meta().last_log_id, Some(5)),

@@ -22,8 +22,6 @@ pub enum Refusal {
     NotSupported,
     /// There is no room for a delayed message.
     DelayedFull,
-    /// A member of the cluster runs a release that lacks the feature.
-    OlderRelease,
 }
 
 /// A case-insensitive substring search. The empty search matches everything outside the tenants.

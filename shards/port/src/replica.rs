@@ -36,8 +36,6 @@ pub struct ReplicaState {
     superseded_wills: SupersededWills,
     held_wills: HeldWills,
     has_group_backlogs: AtomicBool,
-    has_group_homes: AtomicBool,
-    has_delay_queues: AtomicBool,
 }
 
 /// A [`StreamSet`] that threads share. Its streams change independently, so its two words need not be read at one instant.
@@ -242,27 +240,6 @@ impl ReplicaState {
 
     pub fn allow_group_backlogs(&self) {
         self.has_group_backlogs.store(true, Ordering::Release);
-    }
-
-    /// Whether every member knows the homes of ordered groups, and the records of jobs.
-    #[inline]
-    #[must_use]
-    pub fn has_group_homes(&self) -> bool {
-        self.has_group_homes.load(Ordering::Acquire)
-    }
-
-    pub fn allow_group_homes(&self) {
-        self.has_group_homes.store(true, Ordering::Release);
-    }
-
-    /// Whether every member publishes the messages of a delay queue that it adopts.
-    #[must_use]
-    pub fn has_delay_queues(&self) -> bool {
-        self.has_delay_queues.load(Ordering::Acquire)
-    }
-
-    pub fn allow_delay_queues(&self) {
-        self.has_delay_queues.store(true, Ordering::Release);
     }
 
     /// The digests of all shards' retained messages; `None` outside a cluster.

@@ -348,9 +348,6 @@ causes! {
     DelayedFull "delayed-full", Publishes, Once,
         "there is no room for another delayed message in a quarter of queued-bytes, a tenant's share of that, the store or the tenant's queued_bytes",
         "raise that limit, or cancel messages with DELETE /api/v1/delayed";
-    DelayedNeedsUpgrade "delayed-needs-upgrade", Publishes, Once,
-        "the cluster takes delayed messages only once no member runs release 0.6.0",
-        "finish the upgrade; corqtt ctl nodes shows each node's release";
     RetainedLimit "retained-limit", Publishes, Once,
         "there is no room for another retained message",
         "raise that limit, or delete old messages with corqtt ctl retained";

@@ -11,8 +11,8 @@
 //! | 4 | | The ticket |
 //! | 5 to 7 | | The attempts; left out if there are none |
 //!
-//! Release 0.6.0 ignores further words in a segment. In a member's copy the record follows the subscription's identifier, and is
-//! told from it by its first word, which is larger than any identifier.
+//! In a member's copy the record follows the subscription's identifier, and is told from it by its first word, which is larger
+//! than any identifier.
 
 use corqtt_session::{Attempts, Now, Peeked};
 use serde::{Deserialize, Serialize, Serializer};

@@ -17,13 +17,13 @@ pub(crate) struct Report {
     /// Some member has subscribed at QoS 1 or 2.
     pub(crate) acknowledges: bool,
     pub(crate) is_declared: bool,
-    /// Some segment has the mark of a declared group. It follows the envelope, where release 0.6.0 ignores it.
+    /// Some segment has the mark of a declared group. On the wire it follows the envelope.
     #[serde(skip)]
     pub(crate) was_declared: bool,
     /// The time that the shard's members need for its waiting messages, as the number of bits in its seconds. It follows too.
     #[serde(skip)]
     pub(crate) lag: u8,
-    /// Release 0.6.0 kept the order of keys by this and the last field. They stay empty.
+    /// This and the last field stay empty. They keep the places of the other fields on the wire.
     pub(crate) retired_flag: bool,
     /// For how long the oldest message that others may take has waited; `None` if there is none.
     pub(crate) waited_secs: Option<u32>,
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn envelopes_with_and_without_the_mark_are_read_by_both_releases() {
+    fn the_mark_and_the_lag_follow_the_envelope() {
         let envelope = |was_declared| Envelope {
             group: "$share/g/jobs".into(),
             sender: 7,
@@ -119,10 +119,8 @@ mod tests {
             },
             to: None,
         };
-        let mut message = envelope(true).encode();
+        let message = envelope(true).encode();
         assert_eq!(Envelope::decode(&message.as_ref()), Some(envelope(true)));
         assert_eq!(postcard::from_bytes(&message.payload), Ok(envelope(false)));
-        message.payload = postcard::to_vec(&envelope(true)).unwrap().into();
-        assert_eq!(Envelope::decode(&message.as_ref()), Some(envelope(false)));
     }
 }

@@ -69,7 +69,6 @@ impl ProblemKind {
             Self::Dropped(reason) => reason.cause(),
             Self::PublishRefused(code) if Delay::is_in(topic) => match code {
                 ReasonCode::QUOTA_EXCEEDED => Cause::DelayedFull,
-                ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR => Cause::DelayedNeedsUpgrade,
                 _ => Cause::DelayInvalid,
             },
             Self::PublishRefused(code) => match code {

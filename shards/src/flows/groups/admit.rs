@@ -256,13 +256,11 @@ impl Shard {
             return false;
         };
         let has_lost_its_label = outgoing.is_accepted();
-        let kind = match self.writes_job_records() {
+        let kind = match has_lost_its_label {
             // a job that an adopter or a start passes on was between its owner and a borrower
-            true if has_lost_its_label => Kind::Head,
+            true => Kind::Head,
             // the sender has another strategy for the group
-            true => Kind::Pending,
-            // the sender may be of release 0.6.0, and takes this node for the group's home
-            false => Kind::Main,
+            false => Kind::Pending,
         };
         record.bucket = record
             .bucket

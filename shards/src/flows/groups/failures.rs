@@ -37,7 +37,7 @@ impl Shard {
         }
         if self.lifecycle.is_draining()
             || close.reason.is_some_and(is_going_away)
-            || !self.writes_job_records()
+            || !self.may_have_backlogs()
         {
             return;
         }

@@ -28,11 +28,6 @@ const UNSENT_BYTES_MAX: u64 = 4 << 20;
 
 /// Founding.
 impl Shard {
-    /// Whether every node understands homes, and the records of jobs in transfers and in members' sessions.
-    pub(crate) fn writes_job_records(&self) -> bool {
-        !self.cluster.is_on() || self.cluster.replica().has_group_homes()
-    }
-
     pub(super) fn is_ordered_group(&self, filter: &str) -> bool {
         self.groups.has_ordered() && is_ordered(self.config.mqtt.groups.strategy_of(filter))
     }
@@ -68,11 +63,7 @@ impl Shard {
             || members.online_total() > 0
             || members.has_others
             || self.groups.is_declared(&group.filter);
-        if !is_wanted
-            || !self.groups.is_on()
-            || !self.writes_job_records()
-            || !self.may_keep_declared()
-        {
+        if !is_wanted || !self.groups.is_on() || !self.may_keep_declared() {
             return true;
         }
         if !self.cluster.is_on() {
@@ -263,13 +254,9 @@ impl Shard {
     ) -> Option<JobRecord> {
         let strategy = self.router.topics().group(filter)?.strategy();
         let key = (message.topic.as_str(), publisher.client_id_hash);
-        // a job has its topic anyway, so it has the key of every strategy; release 0.6.0 expects that of the current one
-        let recorded = match self.writes_job_records() {
-            true => Strategy::HashClient,
-            false => strategy,
-        };
+        // a job has its topic anyway, so it has the key of every strategy
         (is_ordered(strategy) && may_wait(message) && self.groups.is_on()).then(|| JobRecord {
-            bucket: Some(bucket_of(recorded, key.0, key.1)),
+            bucket: Some(bucket_of(Strategy::HashClient, key.0, key.1)),
             ..JobRecord::new(self.now)
         })
     }
@@ -385,7 +372,6 @@ impl Shard {
     pub(super) fn home_is_near(&mut self, group: &Group) -> bool {
         let sending = self.find_home(&group.filter);
         let is_near = (sending.matches.streams() - self.reachable()).is_empty()
-            && self.writes_job_records()
             && self.may_change_backlog()
             && (!sending.matches.is_empty() || group.members.online_total() > 0);
         self.groups.put_sending(sending);

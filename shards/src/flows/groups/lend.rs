@@ -133,7 +133,8 @@ impl Shard {
     #[inline]
     pub(super) fn record_to_pass_on(&self, record: JobRecord) -> Option<JobRecord> {
         let declines = 0;
-        (record.has_history(self.now) && self.writes_job_records())
+        record
+            .has_history(self.now)
             .then_some(JobRecord { declines, ..record })
     }
 

@@ -66,10 +66,13 @@ impl Shard {
         }
     }
 
+    /// False while a starting node does not know its cluster's protocol level.
+    pub(super) fn may_have_backlogs(&self) -> bool {
+        self.config.nodes == 0 || self.cluster.replica().has_group_backlogs()
+    }
+
     pub(super) fn try_to_turn_groups_on(&mut self) {
-        if !self.groups.is_on()
-            && (self.config.nodes == 0 || self.cluster.replica().has_group_backlogs())
-        {
+        if !self.groups.is_on() && self.may_have_backlogs() {
             self.turn_groups_on();
         }
     }

@@ -65,7 +65,6 @@ impl Admin {
                 blocking(move || import.add_to_file(&loader)).await?;
                 return Ok(count);
             };
-            replica::check_level(&cluster)?;
             let basis = replica::begin_import(&cluster).await?;
             let entries = blocking(move || {
                 file::read_writable(&path, loader.document())?;

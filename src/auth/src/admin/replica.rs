@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_cluster::{NodeId, Proposer, ProtocolLevel, RecordError};
+use corqtt_cluster::{NodeId, Proposer, RecordError};
 use corqtt_platform::blocking::blocking;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep, timeout};
@@ -67,9 +67,6 @@ pub(super) async fn edit_file(
     key: String,
     edit: Edit,
 ) -> Result<u64, EditError> {
-    if edit.gives_roles() {
-        check_level(cluster)?;
-    }
     let record = user_key(&key);
     for _ in 0..TRIES {
         cluster.catch_up().await?;
@@ -90,16 +87,6 @@ pub(super) async fn edit_file(
     Err(EditError::Failed(
         "other nodes keep changing this user; try again".to_owned(),
     ))
-}
-
-/// Fails while a node would neither read an import nor keep a user's roles.
-pub(super) fn check_level(cluster: &Proposer) -> Result<(), EditError> {
-    match cluster.protocol_level() >= ProtocolLevel::USER_ROLES {
-        true => Ok(()),
-        false => Err(EditError::Unsupported(
-            "roles and imports need all nodes to run 0.7.0; finish the upgrade first".to_owned(),
-        )),
-    }
 }
 
 /// Puts every change so far in force on this node, and returns the version up to which it has them.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_cluster::{NodeId, NodeRow, Proposer, ProtocolLevel};
+use corqtt_cluster::{NodeId, NodeRow, Proposer};
 use corqtt_shards::outputs::{Level, Outputs, Pressure};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -50,7 +50,7 @@ async fn publish(cluster: Proposer, outputs: Arc<Outputs>) {
         let record = cluster.record(&key);
         let (version, published) =
             record.map_or((0, Vec::new()), |record| (record.version, record.value));
-        if value != published && cluster.protocol_level() >= ProtocolLevel::OUTPUTS {
+        if value != published {
             // without a majority, the next period tries again
             let _ = cluster.set_record(&key, value, version).await;
         }

@@ -43,7 +43,6 @@ struct Stored {
 enum NotStored {
     Unclaimed,
     NoRoom,
-    OlderRelease,
 }
 
 impl Shard {
@@ -97,22 +96,20 @@ impl Shard {
             // a held PUBLISH is lost if its client leaves, which it may do at once after QoS 0
             needs_claim: publish.qos > QoS::AtMostOnce,
         };
-        let (reason, why) = match self.store_delayed(&offer) {
-            Ok(stored) => return self.acknowledge_delayed(slot, publish, topic, &stored),
+        match self.store_delayed(&offer) {
+            Ok(stored) => self.acknowledge_delayed(slot, publish, topic, &stored),
             Err(NotStored::Unclaimed) => {
                 self.delayed.hold_publisher(self.connections.key(slot));
-                return self.hold_publish(slot, topic, packet);
+                self.hold_publish(slot, topic, packet);
             }
-            Err(NotStored::NoRoom) => (
+            Err(NotStored::NoRoom) => self.refuse_delayed(
+                slot,
+                publish,
+                TopicName::trusted(&written),
                 ReasonCode::QUOTA_EXCEEDED,
                 "a delayed message for which there is no room",
             ),
-            Err(NotStored::OlderRelease) => (
-                ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
-                "a delayed message while a node of the cluster runs release 0.6.0",
-            ),
-        };
-        self.refuse_delayed(slot, publish, TopicName::trusted(&written), reason, why);
+        }
     }
 
     /// Refuses a PUBLISH below `$delayed/`. `why` is for the log.
@@ -177,12 +174,9 @@ impl Shard {
             is_user_proved: false,
             needs_claim: false,
         };
-        let stored = self.admit_order(&message, Source::Operator).and_then(|_| {
-            self.store_delayed(&offer).map_err(|why| match why {
-                NotStored::OlderRelease => Refusal::OlderRelease,
-                NotStored::NoRoom | NotStored::Unclaimed => Refusal::DelayedFull,
-            })
-        });
+        let stored = self
+            .admit_order(&message, Source::Operator)
+            .and_then(|_| self.store_delayed(&offer).map_err(|_| Refusal::DelayedFull));
         match stored {
             Ok(Stored { queue, id, due_ms }) => {
                 let waiter = Waiter::Operator(self.begin_order(to, None));
@@ -208,9 +202,6 @@ impl Shard {
     }
 
     fn store_delayed(&mut self, offer: &Offer<'_>) -> Result<Stored, NotStored> {
-        if !self.may_delay() {
-            return Err(NotStored::OlderRelease);
-        }
         // The turn may have begun before the publisher sent the message. A pause between these two reads makes it later.
         let unix_ms = wall_ms();
         let now_ms = self.config.calendar.now_ms();

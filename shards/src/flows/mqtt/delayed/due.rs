@@ -43,10 +43,8 @@ impl Shard {
             return;
         }
         // Without a lease, another node may have adopted the queues. A node that stops has no subscribers for long.
-        let mut goes_on = self.lifecycle.is_listening()
-            && self.may_delay()
-            && self.has_all_routes()
-            && !self.has_full_path_to_peer();
+        let mut goes_on =
+            self.lifecycle.is_listening() && self.has_all_routes() && !self.has_full_path_to_peer();
         while goes_on
             && !self.budget.is_spent()
             && let Some((turn, queue)) = self.delayed.due(self.now.wall_ms)

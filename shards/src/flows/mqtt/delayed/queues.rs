@@ -24,11 +24,6 @@ const STORED_ENTRY_BYTES: usize = 48;
 const ROOM_PART: u64 = 4;
 
 impl Shard {
-    /// Whether no member runs a release that would adopt a delay queue and never publish its messages.
-    pub(super) fn may_delay(&self) -> bool {
-        !self.cluster.is_on() || self.cluster.replica().has_delay_queues()
-    }
-
     pub(super) fn has_room_for_delayed(&self, namespace: &str, bytes: usize) -> bool {
         let is_in_memory = !self.persistence.pager().is_on();
         self.node.delayed().has_room(namespace, bytes as u64)

@@ -152,7 +152,6 @@ pub(super) fn refused(refusal: Refusal) -> Failure {
         Refusal::Quota | Refusal::BridgeFull | Refusal::DelayedFull => {
             "a store, a link or an output is full; try again"
         }
-        Refusal::OlderRelease => "a member runs an older release; finish the upgrade",
     };
     Failure::unavailable("refused", detail)
 }

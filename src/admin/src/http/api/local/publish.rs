@@ -114,9 +114,6 @@ pub(crate) fn check_refusal(outcome: Outcome) -> Result<(), Failure> {
         Refusal::DelayedFull => {
             "there is no room for another delayed message; raise queued-bytes or the tenant's quota, or cancel some with corqtt ctl delayed"
         }
-        Refusal::OlderRelease => {
-            "the cluster takes delayed messages only once no member runs release 0.6.0; finish the upgrade"
-        }
         Refusal::NoLease => "this node is cut off from its cluster; ask another node",
         Refusal::Busy => "too many requests are waiting; try again",
     };
