@@ -113,7 +113,6 @@ def cost(rounds: int, kafka: Kafka, directory: Path) -> bool:
 def gated(kafka: Kafka, directory: Path, topic: str, buffer: Mapping[str, object]) -> Iterator[Output]:
     with contextlib.closing(Gate(kafka)) as gate:
         bridge = Bridge(directory, gate.address, options={"topic": topic})
-        # without a path, which the nodes of a release before 0.7.0 could not share
         bridge.settings["buffer"] = buffer
         yield Output(bridge.keys(), gate.open, "corqtt_bridge_records_total", {}, "corqtt_bridge_buffer_bytes", CLIENTS)
 

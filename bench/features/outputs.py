@@ -24,7 +24,7 @@ CLIENTS, WINDOW, PAYLOAD_BYTES = 16, 250, 64
 # Of the messages that fill a backlog for the figures of memory.
 LARGE_PAYLOAD_BYTES = 1024
 PUBACK_BYTES = 4
-# Keeps a backlog below the 1 GiB of a release before 0.7.0.
+# Keeps a backlog below 1 GiB.
 FILLING_WINDOWS_MAX = 1500
 # About what an event of the load takes in a queue.
 ENTRY_BYTES = 100
@@ -205,9 +205,7 @@ def queue_rates(asked: argparse.Namespace, label: str, new_output: NewOutput) ->
 def queue_memory(asked: argparse.Namespace, label: str, new_output: NewOutput) -> Figures:
     """The resident memory of the largest node, when a tenth of the backlog waits and when all does."""
     for name, program in programs(asked).items():
-        # a release before 0.7.0 keeps 1 GiB by default
-        buffer = {"disk-bytes": round(2e9 * asked.gigabytes)} if name == "previous" else {}
-        with new_output(buffer) as output, bed(asked, program, output, LARGE_PAYLOAD_BYTES) as each:
+        with new_output({}) as output, bed(asked, program, output, LARGE_PAYLOAD_BYTES) as each:
             for gigabytes in (asked.gigabytes / 10, asked.gigabytes):
                 while each.waiting_bytes() < gigabytes * 1e9:
                     each.load.run(1)
@@ -221,7 +219,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--previous", type=os.path.abspath, help="another corqtt, which runs in turns with this one")
     parser.add_argument("--nodes", type=int, choices=(1, 3), default=1, help="of queue and memory (1)")
     parser.add_argument("--shards", type=int, help="of queue and memory (the broker's default)")
-    parser.add_argument("--sync", default="always", help="storage-sync of queue and memory; 0.6.0's webhooks never sync (always)")
+    parser.add_argument("--sync", default="always", help="storage-sync of queue and memory (always)")
     parser.add_argument("--seconds", type=float, default=2, help="of each phase of queue (2)")
     parser.add_argument("--gigabytes", type=float, default=2, help="the backlog of memory, on all nodes together (2)")
 

@@ -211,11 +211,6 @@ class Testbed(contextlib.ExitStack):
     def places(self):
         return [node.place for node in self.members]
 
-    @property
-    def is_upgraded(self):
-        """Whether each member runs the binary under test."""
-        return all(node.process.args[0] == binary() for node in self.members)
-
     def inside(self, place):
         return self.network.inside(place)
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The binary of the latest release, and the fixtures of tests/outputs."""
+"""The binaries of the latest release and of the one before, and the fixtures of tests/outputs."""
 
 import os
 from pathlib import Path
@@ -14,3 +14,8 @@ __all__ = ["kafka", "new_output", "new_site", "postgres", "stack"]
 @pytest.fixture
 def previous():
     return Path(os.environ["CORQTT_PREVIOUS_BIN"]).resolve()
+
+
+@pytest.fixture
+def older():
+    return Path(os.environ["CORQTT_OLDER_BIN"]).resolve()

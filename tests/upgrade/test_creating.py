@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node of this build keeps a request's precondition beside nodes of the release, which may not know it."""
+"""A request keeps its precondition when a node of this build passes it on to a leader of the release."""
 
 from api.plant import settings
 from api.test_creating import BANS, CHANGE, CREATE, TENANTS

@@ -1,38 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Delayed messages beside nodes of release 0.6.0, which would never publish them."""
+"""Delayed messages outlast a rolling upgrade from the latest release, and a rollback."""
 
 import pytest
 
-from cluster.sessions import admitted, resumed, sleeper, throughout
-from cluster.upgrade import await_new_level
-from delayed.schedule import offer, total
-from harness import V5, V311
-from harness.wire import publish
+from cluster.sessions import resumed, sleeper
+from delayed.schedule import await_waiting, offer
+from harness import V5
 from upgrade.test_outputs import replace
 
 pytestmark = pytest.mark.full
 
-IMPLEMENTATION_SPECIFIC_ERROR = 0x83
+LONG_SECONDS = 3600
 
 
-def test_they_are_refused_until_all_nodes_are_upgraded(new_site, previous):
+def test_they_are_taken_and_published_at_each_step_of_a_rolling_upgrade(new_site, previous):
     site = new_site(3, program=previous)
-    for place in (0, 1):
-        replace(site, place)
-    assert offer(site.client(), [(1, "job", b"refused")]) == [IMPLEMENTATION_SPECIFIC_ERROR]
-    assert "finish the upgrade" in site.ctl().run("why", "pub1", status=1).stdout
-    refusal = site.api().request("POST", "/api/v1/mqtt/message", {"topic_name": "$delayed/1/job"})
-    assert "0.6.0" in refusal.expect(503)["detail"]
-    old = admitted(site.nodes[0], V311, "old", clean=True, block=None)[0]
-    old.send(publish(V311, "$delayed/1/job", qos=1, pid=1))
-    old.expect_closed()
-    assert total(site) == 0
-
-    replace(site, 2)
-    await_new_level(site.cluster)
-    (subscriber := site.client(2)).subscribe("job", 1)
-    assert offer(site.client(), [(1, "job", b"taken")]) == [0]
-    assert subscriber.expect_message().payload == b"taken"
+    name, expected = sleeper(site.nodes[0], "job"), []
+    for step in site.places:
+        for place in site.places:
+            expected.append(payload := b"%d-%d" % (step, place))
+            assert offer(site.client(place), [(2, "job", payload), (LONG_SECONDS, "job", b"late")]) == [0, 0]
+        replace(site, step)
+    await_waiting(site, len(expected))
+    subscriber, missing = resumed(site.nodes[0], V5, name), set(expected)
+    while missing:
+        payload = subscriber.expect_message().payload
+        assert payload in expected
+        missing.discard(payload)
 
 
 def restart(site, program):
@@ -41,13 +35,11 @@ def restart(site, program):
     site.start(0)
 
 
-def test_the_release_keeps_them_on_a_store_that_it_is_started_on_again(new_site, previous):
-    site = new_site(1)
+@pytest.mark.parametrize("goes_back", [False, True], ids=["upgrade", "rollback"])
+def test_each_release_publishes_what_the_other_has_stored(new_site, previous, goes_back):
+    first, second = (None, previous) if goes_back else (previous, None)
+    site = new_site(1, program=first)
     name = sleeper(site.nodes[0], "job")
-    assert offer(site.client(), [(5, "job", b"kept")]) == [0]
-    restart(site, previous)
-    (watcher := site.client(0, "watcher")).subscribe("job", 1)
-    for _ in throughout(7):
-        watcher.expect_alive()
-    restart(site, None)
+    assert offer(site.client(), [(3, "job", b"kept")]) == [0]
+    restart(site, second)
     assert resumed(site.nodes[0], V5, name).expect_message().payload == b"kept"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An ordered backlog of the latest release keeps its order through a rolling upgrade, ahead of all later jobs."""
+"""An ordered backlog of an earlier release keeps its order through an upgrade, ahead of all later jobs."""
 
 import contextlib
 
@@ -14,15 +14,21 @@ from groups.test_order_faults import GROUPS, SETTINGS, assert_in_order, key
 pytestmark = pytest.mark.full
 
 
-@pytest.mark.parametrize("qos", [1, 2])
-def test_an_ordered_backlog_outlasts_a_rolling_upgrade(stack, tmp_path, previous, qos):
-    site = stack.enter_context(contextlib.closing(Site(tmp_path, 3, SETTINGS, program=previous)))
+def with_backlog(stack, tmp_path, release, qos):
+    """Three nodes of the release, which start again with this build; their crews; and the crew that publishes."""
+    site = stack.enter_context(contextlib.closing(Site(tmp_path, 3, SETTINGS, program=release)))
     crews = [stack.enter_context(contextlib.closing(Crew(site.nodes, group, "jobs"))) for group in GROUPS]
     for crew in crews:
         crew.scale_to_zero(qos=qos)
     source = crews[0]
     source.publish(100, via=[source.publisher()], qos=qos, key=key)
     site.cluster.settings["program"] = None
+    return site, crews, source
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+def test_an_ordered_backlog_outlasts_a_rolling_upgrade(stack, tmp_path, previous, qos):
+    site, crews, source = with_backlog(stack, tmp_path, previous, qos)
     for place in site.cluster.places:
         site.nodes[place].stop()
         site.cluster.bring_back(place)
@@ -32,6 +38,22 @@ def test_an_ordered_backlog_outlasts_a_rolling_upgrade(stack, tmp_path, previous
         source.publish(20, via=publishers, qos=qos, key=key)
     await_new_level(site.cluster)
     source.publish(20, via=publishers, qos=qos, key=key)
+    work_off(site, crews, source, qos)
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+def test_an_ordered_backlog_of_the_older_release_outlasts_an_upgrade_of_all_nodes_at_once(stack, tmp_path, older, qos):
+    site, crews, source = with_backlog(stack, tmp_path, older, qos)
+    for node in site.nodes:
+        node.terminate()
+    assert [node.wait() for node in site.nodes] == [0] * 3
+    site.cluster.bring_back(*site.cluster.places)
+    site.cluster.await_ready()
+    source.publish(20, via=[source.publisher()], qos=qos, key=key)
+    work_off(site, crews, source, qos)
+
+
+def work_off(site, crews, source, qos):
     for crew in crews:
         for _ in site.nodes:
             crew.hire(qos=qos)

@@ -1,8 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster of a release before the latest is upgraded all at once. CORQTT_OLDER_BIN is the binary of 0.5.0."""
-
-import os
-from pathlib import Path
+"""A cluster of a release before the latest is upgraded all at once. CORQTT_OLDER_BIN is the binary of 0.6.0."""
 
 import pytest
 
@@ -17,11 +14,6 @@ pytestmark = pytest.mark.full
 
 ADVICE = "stop all nodes, and then start them on the new release"
 NO_SUBSCRIBERS = 0x10
-
-
-@pytest.fixture
-def older():
-    return Path(os.environ["CORQTT_OLDER_BIN"]).resolve()
 
 
 def test_a_node_is_refused_with_the_advice_and_can_go_back(older, tmp_path):
@@ -41,6 +33,27 @@ def test_a_node_is_refused_with_the_advice_and_can_go_back(older, tmp_path):
         cluster.nodes[2] = cluster.spawn(2)
         cluster.await_copies(2, ADOPTION_SECONDS)
         assert payloads_so_far(resumed(cluster.nodes[2], V5, name), publisher, "t", 1) == [b"meanwhile"]
+
+
+def test_a_cluster_that_a_dead_member_holds_at_the_older_level_is_upgraded_node_by_node(older, previous, tmp_path):
+    with running(tmp_path, program=older) as cluster:
+        name = sleeper(cluster.nodes[0], "t")
+        assert client(cluster.nodes[1]).publish("t", b"queued", qos=1).reason == 0
+
+        def replace(place, program):
+            cluster.nodes[place].stop()
+            cluster.nodes[place] = cluster.spawn(place, program=program)
+            cluster.await_ready()
+
+        for place in (0, 1):
+            replace(place, previous)
+            cluster.await_copies(place, ADOPTION_SECONDS)
+        cluster.nodes.pop().stop()
+        assert levels(cluster) == {level_of(older)}
+        for place in (0, 1):
+            replace(place, None)
+            assert cluster.nodes[place].metric(LEVEL) == level_of(previous)
+        assert resumed(cluster.nodes[1], V5, name).expect_message().payload == b"queued"
 
 
 @pytest.mark.parametrize("count", [3, 2], ids=["all", "one-dead"])

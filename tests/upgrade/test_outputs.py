@@ -13,7 +13,6 @@ from outputs.letters import Picky
 pytestmark = pytest.mark.full
 
 COUNT = 50
-ADOPTED = "all sessions of a dead node are adopted node=node1"
 
 
 @pytest.fixture
@@ -31,9 +30,14 @@ def webhook(new_output):
 
 
 @pytest.fixture
-def site(new_site, new_output, webhook, picky, previous):
+def release(previous):
+    return previous
+
+
+@pytest.fixture
+def site(new_site, new_output, webhook, picky, release):
     """Three nodes of the release. Each has a backlog for every kind of output, dead letters and waiting events."""
-    found = new_site(3, webhook, picky, *(new_output(kind) for kind in KINDS if kind != "webhook"), program=previous)
+    found = new_site(3, webhook, picky, *(new_output(kind) for kind in KINDS if kind != "webhook"), program=release)
     picky.set_aside(found, found.places)
     found.publish_everywhere(COUNT)
     return found
@@ -63,8 +67,6 @@ def test_each_backlog_outlasts_a_rolling_upgrade(site, webhook):
         replace(site, place)
         site.publish_everywhere(COUNT)
     await_new_level(site.cluster)
-    await_no_old_files(site.directory)
-    # what the files had has copies now
     site.lose(0)
     verify(site, webhook)
 
@@ -80,7 +82,6 @@ def test_a_node_of_the_release_leaves_and_hands_its_backlogs_to_upgraded_nodes(s
 
 
 def lose_the_first_upgraded_node(site):
-    await_no_old_files(site.directory / "0")
     site.publish_everywhere(COUNT)
     site.lose(0)
     site.publish_everywhere(COUNT)
@@ -93,36 +94,45 @@ def test_an_upgraded_node_dies_while_a_node_of_the_release_remains(site, webhook
     verify(site, webhook)
 
 
-@pytest.mark.parametrize("upgrades_adopter", [True, False], ids=["adopter", "other"])
-def test_the_spools_that_a_node_of_the_release_adopts_are_delivered_whole_and_in_order(site, webhook, upgrades_adopter):
-    """The next node to be upgraded either finds them in its own store, or takes them from the running node of the release."""
+def test_the_spools_that_a_node_of_the_release_adopts_are_delivered_whole_and_in_order(site, webhook):
     replace(site, 0)
     # each start adds a spool to every lane, and their order has to hold too
     for _ in range(2):
         site.publish(COUNT)
         replace(site, 0)
     lose_the_first_upgraded_node(site)
-    (adopter,) = (place for place in (1, 2) if any(ADOPTED in line for line in site.nodes[place].lines))
-    upgraded = adopter if upgrades_adopter else 3 - adopter
-    replace(site, upgraded)
-    site.asked = site.nodes[upgraded]
-    verify(site, webhook)
-
-
-def test_the_only_upgraded_node_leaves_and_the_next_one_delivers_its_backlogs(site, webhook):
-    replace(site, 2)
-    await_no_old_files(site.directory / "2")
-    site.publish_everywhere(COUNT)
-    site.ctl().run("remove", "node3", "--yes")
-    assert site.nodes[2].wait() == 0
-    replace(site, 1)
     site.asked = site.nodes[1]
     verify(site, webhook)
 
 
+def test_the_only_upgraded_node_leaves_and_hands_its_backlogs_to_nodes_of_the_release(site, webhook):
+    replace(site, 2)
+    site.publish_everywhere(COUNT)
+    site.ctl().run("remove", "node3", "--yes")
+    assert site.nodes[2].wait() == 0
+    verify(site, webhook)
+
+
+class TestOlderRelease:
+    @pytest.fixture
+    def release(self, older):
+        return older
+
+    def test_each_backlog_outlasts_an_upgrade_of_all_nodes_at_once(self, site, webhook):
+        for node in site.nodes:
+            node.terminate()
+        assert [node.wait() for node in site.nodes] == [0] * 3
+        site.program = None
+        site.start(*site.places)
+        await_no_old_files(site.directory)
+        site.publish_everywhere(COUNT)
+        verify(site, webhook)
+
+
 @pytest.mark.parametrize("kind", ["webhook", "kafka"])
-def test_kills_amid_a_long_migration_lose_nothing(new_site, new_output, previous, kind):
-    site = new_site(1, output := new_output(kind), program=previous)
+def test_kills_amid_a_long_migration_lose_nothing(new_site, new_output, older, kind):
+    """The older release has kept its backlogs in files."""
+    site = new_site(1, output := new_output(kind), program=older)
     site.publish(3000, size=10_000)
     site.nodes[0].stop()
     site.program, stored = None, 0

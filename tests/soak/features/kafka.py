@@ -40,8 +40,7 @@ class Kafka(Feature):
         soak = self.soak
         if not self._server:
             return
-        # 0.6.0 has no copies of the records
-        if not self._records.sources and soak.testbed.is_upgraded:
+        if not self._records.sources:
             for name, place, habits in (("pub-streamed", 0, {"roams": True}), ("pub-streamed-hops", 1, {"stay": 5})):
                 self._records.sources[name] = Source(soak, soak.testbed.places[place], "streamed", name, RATE, **habits).join_late()
         if now >= self._changes_at:

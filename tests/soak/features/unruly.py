@@ -49,8 +49,7 @@ class Unruly(Feature):
         self.soak.testbed.until(lambda: self._remote.connects, "the unruly remote has its bridge")
 
     def tick(self, _now):
-        # 0.6.0 has no copies of dead letters, and its webhooks lose events at a kill
-        if self._source is None and self.soak.testbed.is_upgraded:
+        if self._source is None:
             self._source = Source(self.soak, self.soak.testbed.places[0], "far", "pub-far", RATE, roams=True).join_late()
             for moods in self._moods:
                 moods.start()

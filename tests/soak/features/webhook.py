@@ -25,8 +25,7 @@ class Webhook(Feature):
 
     def tick(self, now):
         soak = self.soak
-        # the webhooks of 0.6.0 lose events at a kill
-        if not self._events.sources and soak.testbed.is_upgraded:
+        if not self._events.sources:
             for name, place, habits in (("pub-hooked", 0, {"roams": True}), ("pub-hooked-hops", 1, {"stay": 5})):
                 self._events.sources[name] = Source(soak, soak.testbed.places[place], "hooked", name, RATE, **habits).join_late()
         if now >= self._changes_at:
