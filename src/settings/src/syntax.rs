@@ -4,7 +4,7 @@
 //! Aliases and merge keys are expanded, within a bound. Empty documents and top-level `x-` keys, which hold anchors, are
 //! skipped. No error quotes a value, which may be a secret.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput, Tag};
 
@@ -235,7 +235,7 @@ impl<'text> Reader<'text> {
 
     fn mapping(&mut self, depth: usize) -> Result<Content, YamlError> {
         let mut pairs = Vec::new();
-        let mut merged = Vec::new();
+        let mut merged: Vec<(String, Node)> = Vec::new();
         let mut lines = HashMap::new();
         loop {
             let (event, span) = self.next()?;
@@ -274,12 +274,8 @@ impl<'text> Reader<'text> {
             }
         }
         // the block's own keys win, then those of the earlier merged block
-        let mut seen: HashSet<String> = lines.into_keys().collect();
-        pairs.extend(
-            merged
-                .into_iter()
-                .filter(|(key, _)| seen.insert(key.clone())),
-        );
+        merged.retain(|(key, value)| lines.insert(key.clone(), value.line).is_none());
+        pairs.extend(merged);
         Ok(Content::Map(pairs))
     }
 }
