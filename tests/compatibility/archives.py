@@ -4,7 +4,7 @@
 import contextlib
 import lzma
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -26,6 +26,10 @@ BEFORE_0_4 = (*BEFORE_0_3, RELEASE_0_3)
 RELEASE_0_4 = HERE / "3dee86fe"
 RELEASE_0_5 = HERE / "a91f4b9c"
 BEFORE_0_6 = (*BEFORE_0_4, RELEASE_0_4, RELEASE_0_5)
+RELEASE_0_6 = HERE / "ec5a4bff"
+# They kept events and dead letters in files beside the store.
+BEFORE_0_7 = (*BEFORE_0_6, RELEASE_0_6)
+SINCE_0_7 = [release for release in RELEASES if release not in BEFORE_0_7]
 
 # Prints the redis-cli commands that make every key again.
 EXPORT = r"""
@@ -58,9 +62,10 @@ def releases_with(name: str) -> list[Path]:
     return [release for release in RELEASES if (release / name).exists()]
 
 
-def each_release(name: str, *duplicates: Path) -> pytest.MarkDecorator:
+def each_release(name: str, *duplicates: Path, among: Container[Path] = RELEASES) -> pytest.MarkDecorator:
     """Runs a test for each `release` with this fixture. Only the full tier has `duplicates`, whose format another one covers."""
-    cases = [pytest.param(each, id=each.name, marks=[pytest.mark.full] * (each in duplicates)) for each in releases_with(name)]
+    releases = [each for each in releases_with(name) if each in among]
+    cases = [pytest.param(each, id=each.name, marks=[pytest.mark.full] * (each in duplicates)) for each in releases]
     assert cases, f"no release has {name}"
     return pytest.mark.parametrize("release", cases)
 

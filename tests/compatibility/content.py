@@ -40,10 +40,11 @@ def block() -> bytes:
     return properties(("user_property", USER_PROPERTY), message_expiry=CENTURY, **PROPERTIES)
 
 
-def assert_properties(message: Packet) -> None:
+def assert_properties(message: Packet, *, expires: bool = True) -> None:
     assert {name: message.properties.get(name) for name in PROPERTIES} == PROPERTIES
     assert message.properties["user_property"] == [USER_PROPERTY]
-    assert 0 < message.properties["message_expiry"] <= CENTURY
+    if expires:
+        assert 0 < message.properties["message_expiry"] <= CENTURY
 
 
 class Content:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files of presence events: a single broker's ledger and webhook buffer, and a node's ledger in Raft."""
+"""Presence events: a single broker's ledger, a node's ledger in Raft, and what waits for their webhook."""
 
 import contextlib
 from collections.abc import Iterator
@@ -12,23 +12,26 @@ from harness import V5
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster
 from harness.receiver import Receiver
+from harness.redis import store_flags
 from harness.wire import UNSUBACK, opened, unsubscribe
 
 ARCHIVE = "events.tar.xz"
 KINDS = ("single", "cluster")
+# From 0.7.0 on, the events wait in the store. The fixtures of earlier releases have none.
+STORE = "fjall"
 STORY = ["client.connected", "session.subscribed", "message.publish", "session.unsubscribed", "client.disconnected"]
 
 
 @contextlib.contextmanager
-def running(folder: Path, kind: str, receiver: Receiver, *, is_new: bool = False) -> Iterator[SpawnedBroker]:
+def running(folder: Path, kind: str, receiver: Receiver, store: str, *, is_new: bool = False) -> Iterator[SpawnedBroker]:
     """The broker is killed at the end."""
     webhook = receiver.webhook(events=STORY, topics=["kept"], batch=100)
     settings = {"events": {"path": str(folder / kind), "webhooks": [webhook]}}
     if kind == "single":
-        flags = ["--storage-way=memory", "--node-name=single"]
+        flags = [*store_flags(store, folder / "store"), "--node-name=single"]
         broker = SpawnedBroker(conf=yaml.safe_dump(settings), arguments=flags, level="info")
     else:
-        (broker,) = Cluster(1, directory=folder, store="memory", at_once=is_new, more=settings, level="info").nodes
+        (broker,) = Cluster(1, directory=folder, store=store, at_once=is_new, more=settings, level="info").nodes
     try:
         yield broker
     finally:
@@ -37,7 +40,7 @@ def running(folder: Path, kind: str, receiver: Receiver, *, is_new: bool = False
 
 def write(folder: Path, kind: str) -> None:
     """`early` is in a node's snapshot, and `late` in its log. Both stay connected, and `gone` leaves."""
-    with contextlib.ExitStack() as clients, running(folder, kind, Receiver(), is_new=True) as broker:
+    with contextlib.ExitStack() as clients, running(folder, kind, Receiver(), STORE, is_new=True) as broker:
         for name in ("early", "gone", "late"):
             wire = clients.enter_context(contextlib.closing(opened(broker, V5, name, username="ann", keep_alive=0)[0]))
             wire.subscribe("a/#", 1)

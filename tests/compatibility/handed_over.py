@@ -2,7 +2,8 @@
 """Three nodes with backlogs of their own, and with those of a fourth that has left.
 
 The backlogs are events for a webhook, those of failing clients that wait apart, records for Kafka, and dead letters of the
-webhook and of both directions of a bridge. The fourth node's inventory has what no peer could take.
+webhook and of both directions of a bridge. Only the fourth node had the webhook "lonely". With 0.6.0, its inventory reports
+those events as lost; later releases hand them over too.
 Fixtures are written once, so the names and messages here must not change.
 """
 
@@ -17,7 +18,7 @@ import yaml
 from bridges.brokers import bridge, rule
 from bridges.operator import LETTERS, letters
 from cluster.sessions import admitted, leave
-from compatibility.archives import ClusterApart, three_nodes
+from compatibility.archives import BEFORE_0_7, ClusterApart, three_nodes
 from compatibility.letters import HOOK, HUB, LARGE, STATUSES, far_ends
 from events.leaving import LOST
 from harness import V5
@@ -175,14 +176,9 @@ def write_outage(cluster: Cluster) -> None:
         publish_at(place, PAYLOADS[-1:])
     for tenant in TENANTS:
         publish(cluster.nodes[0], tenant, "waiting0", "event/waiting", PAYLOADS[-1:])
-    sizes = [f"corqtt_webhook_buffer_{what}" for what in ("bytes", "disk_bytes")]
-    for node in cluster.nodes:
-        until(lambda node=node: {node.metric(name) for name in sizes}, lambda found: len(found) == 1, "all is on disk")
-    admin = bearer(cluster.nodes[0], operator().token)
-    until(lambda: {of["node"] for of in admin.get(BACKLOGS)["items"]}, lambda nodes: len(nodes) == 4, "each node has an inventory")
 
 
-def verify(folder: Path) -> None:
+def verify(release: Path, folder: Path) -> None:
     released = json.loads((folder / RELEASED).read_text())
     with running(folder) as (cluster, receiver, remote):
         admin = bearer(cluster.nodes[0], operator().token)
@@ -190,9 +186,12 @@ def verify(folder: Path) -> None:
             assert_kept(released["events"][key], events)
         assert_kept(released["letters"], all_letters(admin))
         verify_letters(cluster, receiver, remote)
-        lost = [(of["node"], of["source"], of["count"]) for of in admin.get(BACKLOGS)["items"] if of["lost"]]
-        assert lost == [("node4", "webhook/lonely", len(PAYLOADS))]
-        assert cluster.nodes[0].metric(LOST) == len(PAYLOADS)
+        if release in BEFORE_0_7:
+            lost = [(of["node"], of["source"], of["count"]) for of in admin.get(BACKLOGS)["items"] if of["lost"]]
+            assert lost == [("node4", "webhook/lonely", len(PAYLOADS))]
+            assert cluster.nodes[0].metric(LOST) == len(PAYLOADS)
+        else:
+            assert sum(of["count"] for of in admin.get("/api/v1/outputs") if of["name"] == "webhook/lonely") == len(PAYLOADS)
 
 
 def assert_kept(released: list[dict], found: list[dict]) -> None:

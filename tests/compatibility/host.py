@@ -5,6 +5,7 @@ Writing it needs root. Fixtures are written once, so the names here must not cha
 """
 
 import contextlib
+import re
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -65,5 +66,8 @@ def verify(folder: Path) -> None:
     """Only the name leads to the store. The provider is down, so only the stored keys admit the token."""
     with contextlib.closing(Provider()) as provider, killed(provider):
         replace_in_key_set(folder, PLACEHOLDER, provider.url(KEYS))
+        # A set expires seven days after its fetch, whose time the file has from 0.7.0 on.
+        for fetched in re.findall(r'"fetched":\d+', (folder / KEY_SET).read_text()):
+            replace_in_key_set(folder, fetched, f'"fetched":{int(time.time())}')
         with running(folder, provider) as broker:
             assert resumed(broker, V5, "device", **login(folder)).expect_message().payload == b"queued"

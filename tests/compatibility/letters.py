@@ -103,7 +103,6 @@ def write(folder: Path) -> None:
         remote.kill()
         report(broker, lambda found: found["state"] != "connected")
         publish("acme", "good", b"queued", "out/queued")
-        until(lambda: broker.metric("corqtt_webhook_buffer_disk_bytes") == webhook()["backlog_bytes"], "all is on disk")
         (folder / LISTED).write_text(json.dumps({"letters": listed(admin), "ids": ids_of_rejected(receiver.requests)}))
 
 

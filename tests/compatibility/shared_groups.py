@@ -1,32 +1,40 @@
 # SPDX-License-Identifier: Apache-2.0
 """The backlogs of shared groups, outside the tenants and inside one: in a single broker, in three nodes, and in their backup.
 
+A second archive has jobs that have failed: dead letters, and a job with attempts.
 Fixtures are written once, so the names and messages here must not change.
 """
 
 import contextlib
+import json
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import yaml
 
+from bridges.operator import LETTERS, letters
 from cluster.sessions import admitted, leave, resumed
 from compatibility.archives import ClusterApart, three_nodes
 from compatibility.content import FOREVER, assert_properties, block
+from compatibility.handed_over import assert_kept
 from harness import V5
+from harness.backup import url
 from harness.broker import SpawnedBroker
+from harness.ctl import Ctl
 from harness.http import Api
 from harness.login import bearer
 from harness.redis import store_flags
 from harness.transport import Endpoint
-from harness.wire import PUBLISH, Packet, Wire, persistent, properties
+from harness.wire import PUBACK, PUBLISH, PUBREC, Packet, Wire, ack, persistent, properties
 from sinks.site import operator, until
 from tenants.site import door, listeners, put
 
-ARCHIVE = "groups.tar.xz"
+ARCHIVE, FAILED_ARCHIVE = "groups.tar.xz", "failed-jobs.tar.xz"
+# The dead letters as the release lists them.
+LISTED = "listed.json"
 TENANTS = (None, "acme")
-# The jobs of a group take three publishers and four topics in turn.
+# The keys of a group take three publishers in turn, and its jobs four topics.
 PUBLISHERS, TOPICS = 3, 4
 # The jobs that a member has not acknowledged.
 HELD = 2
@@ -76,21 +84,27 @@ GROUPS = (
     Group("held-by-clean", is_declared=True, member="clean"),
     Group("undeclared", jobs=100),
 )
+# A worker has refused the first `REFUSED` jobs of these groups.
+REFUSING = (Group("refused", is_declared=True), Group("refused-in-order", "hash-topic", qos=2))
+REFUSED = 6
+# The first job of this group has come back `ATTEMPTS` times.
+CRASHING, ATTEMPTS = Group("crashing", "sticky", is_declared=True), 3
+FAILED = (*REFUSING, CRASHING)
 
 
-def settings(folder: Path) -> dict:
+def settings(folder: Path, groups: Sequence[Group] = GROUPS) -> dict:
     """Blocks of the settings file. The users file, which nodes can share because nobody changes it, goes into `folder`."""
     users = {name: user | {"password": "secret"} for name, user in USERS.items()}
     (folder / "users.yml").write_text(yaml.safe_dump({"password-hash": 0, "users": users}))
     declared = [
         {"group": group.name, "filter": group.filter} | ({"tenant": tenant} if tenant else {})
-        for group in GROUPS
+        for group in groups
         for tenant in TENANTS
         if group.is_declared
     ]
     return {
         "auth": {"way": 1, "datasource": "file", "conf-path": str(folder / "users.yml")},
-        "mqtt": {"shared": {"declared": declared, "groups": {group.name: group.strategy for group in GROUPS}}},
+        "mqtt": {"shared": {"declared": declared, "groups": {group.name: group.strategy for group in groups}}},
         **operator().settings,
     }
 
@@ -101,10 +115,10 @@ def cluster_settings(folder: Path) -> dict:
 
 
 @contextlib.contextmanager
-def single(store: Path, way: str = "fjall") -> Iterator[list[SpawnedBroker]]:
+def single(store: Path, way: str = "fjall", groups: Sequence[Group] = GROUPS) -> Iterator[list[SpawnedBroker]]:
     """The broker is killed at the end."""
     flags = [*store_flags(way, store), "--node-name=single"]
-    conf = yaml.safe_dump(settings(store.parent))
+    conf = yaml.safe_dump(settings(store.parent, groups))
     broker = SpawnedBroker(conf=conf, arguments=flags, listeners=listeners(), shards=2, level="info")
     try:
         yield [broker]
@@ -160,11 +174,7 @@ def write_jobs(nodes: Sequence[SpawnedBroker]) -> list[Wire]:
         ends = [door(node, tenant) for node in nodes]
         publishers = [admitted(ends[at % len(ends)], V5, f"publisher{at}", **login())[0] for at in range(PUBLISHERS)]
         for group in GROUPS:
-            if not group.is_declared:
-                leave(join(ends[0], group, "offline", **login(is_persistent=True)))
-            for number in range(group.jobs):
-                publisher, payload = publishers[number % PUBLISHERS], group.payload(tenant, number)
-                assert publisher.publish(group.topic(number), payload, qos=group.qos, block=block()).reason == 0
+            fill(ends[0], publishers, tenant, group)
             if group.member == "picky":
                 members.append(join(ends[-1], group, "picky", **login("picky")))
                 until(
@@ -174,6 +184,15 @@ def write_jobs(nodes: Sequence[SpawnedBroker]) -> list[Wire]:
                 members.append(hold_jobs(ends[-1], group))
             await_listed(admin, tenant, group, group.jobs)
     return members
+
+
+def fill(end: Endpoint, publishers: Sequence[Wire], tenant: str | None, group: Group) -> None:
+    if not group.is_declared:
+        leave(join(end, group, "offline", **login(is_persistent=True)))
+    for number in range(group.jobs):
+        # Only the jobs of one connection keep their order, so each key has one publisher.
+        publisher, payload = publishers[group.key(number) % PUBLISHERS], group.payload(tenant, number)
+        assert publisher.publish(group.topic(number), payload, qos=group.qos, block=block()).reason == 0
 
 
 def hold_jobs(end: Endpoint, group: Group) -> Wire:
@@ -205,11 +224,82 @@ def verify(nodes: Sequence[SpawnedBroker]) -> None:
             leave(worker)
 
 
-def assert_jobs(jobs: list[Packet], tenant: str | None, group: Group) -> None:
+def assert_jobs(jobs: list[Packet], tenant: str | None, group: Group, *, expires: bool = True) -> None:
     numbers = [int(job.payload.split()[0]) for job in jobs]
     assert sorted(numbers, key=group.key) == sorted(range(group.jobs), key=group.key), (tenant, group)
     for number, job in zip(numbers, jobs, strict=True):
         assert (job.topic, job.qos, job.payload) == (group.topic(number), group.qos, group.payload(tenant, number))
-        assert_properties(job)
+        assert_properties(job, expires=expires)
     if group.member == "persistent":
         assert [job.dup for job in jobs] == [at < HELD for at in range(group.jobs)], (tenant, group)
+
+
+def verify_undeclared(folder: Path) -> None:
+    """Only the mark on its segments tells the broker that a group without members had a declaration."""
+    with single(folder / "single", groups=[replace(group, is_declared=False) for group in GROUPS]) as (broker,):
+        for tenant in TENANTS:
+            for group in (group for group in GROUPS if group.is_declared and not group.member):
+                broker.await_line("is no longer declared", group.filter)
+                worker = join(door(broker, tenant), group, "worker", **login(is_persistent=True))
+                assert_jobs([worker.expect_message() for _ in range(group.jobs)], tenant, group)
+
+
+def listed_letters(admin: Api) -> list[dict]:
+    found = [letter for source in sorted({of["source"] for of in admin.get(LETTERS)}) for letter in letters(admin, source)]
+    return [{key: value for key, value in letter.items() if key != "bytes"} for letter in found]
+
+
+def write_failed(folder: Path) -> None:
+    """Beside the store, the folder gets its backup."""
+    folder.mkdir()
+    with single(folder / "single", groups=FAILED) as (broker,):
+        admin = bearer(broker, operator().token)
+        put(broker, "acme", token=operator().token)
+        for tenant in TENANTS:
+            end = door(broker, tenant)
+            publishers = [admitted(end, V5, f"publisher{at}", **login())[0] for at in range(PUBLISHERS)]
+            for group in REFUSING:
+                fill(end, publishers, tenant, replace(group, jobs=REFUSED))
+                worker = join(end, group, "picky", **login())
+                for _ in range(REFUSED):
+                    worker.send(ack({1: PUBACK, 2: PUBREC}[group.qos], worker.expect(PUBLISH).pid, 0x80))
+                await_listed(admin, tenant, group, 0)
+                leave(worker)
+            fill(end, publishers, tenant, CRASHING)
+            for _ in range(ATTEMPTS):
+                worker = join(end, CRASHING, "victim", **login(receive_maximum=1))
+                assert worker.expect(PUBLISH).payload == CRASHING.payload(tenant, 0)
+                worker.close()
+                until(
+                    lambda of=(tenant, CRASHING, CRASHING.jobs): await_listed(admin, *of), lambda found: not found["held"], "back"
+                )
+        count = len(TENANTS) * len(REFUSING) * REFUSED
+        found = until(lambda: listed_letters(admin), lambda found: len(found) == count, "the jobs are dead letters")
+        (folder / LISTED).write_text(json.dumps(found))
+        operator().back_up(broker, folder / "backup")
+
+
+def verify_failed(folder: Path, broker: SpawnedBroker) -> None:
+    admin = bearer(broker, operator().token)
+    assert_kept(json.loads((folder / LISTED).read_text()), listed_letters(admin))
+    workers = {(of, group): join(door(broker, of), group, "worker", **login()) for of in TENANTS for group in REFUSING}
+    assert sum(admin.post(f"{LETTERS}/resend", source=of["source"])["sent"] for of in admin.get(LETTERS)) == len(workers) * REFUSED
+    assert admin.get(LETTERS) == []
+    for (tenant, group), worker in workers.items():
+        # A dead letter has no Message Expiry Interval.
+        assert_jobs([worker.expect_message() for _ in range(REFUSED)], tenant, replace(group, jobs=REFUSED), expires=False)
+    for tenant in TENANTS:
+        verify_attempts(folder, broker, tenant)
+
+
+def verify_attempts(folder: Path, broker: SpawnedBroker, tenant: str | None) -> None:
+    """A job that has come back twice is given out alone, and its next failure is counted on."""
+    victim = join(door(broker, tenant), CRASHING, "next-victim", **login())
+    assert victim.expect(PUBLISH).payload == CRASHING.payload(tenant, 0)
+    assert await_listed(bearer(broker, operator().token), tenant, CRASHING, CRASHING.jobs)["held"] == 1
+    victim.close()
+    ctl = Ctl(folder, url(broker), "--token-file", operator().token_file)
+    why = ("why", f"{CRASHING.name}-next-victim", *(("--tenant", tenant) if tenant else ()))
+    until(lambda: ctl.run(*why, status=None).stdout, lambda text: f"attempt {ATTEMPTS + 1} at" in text, "the count goes on")
+    worker = join(door(broker, tenant), CRASHING, "worker", **login())
+    assert_jobs([worker.expect_message() for _ in range(CRASHING.jobs)], tenant, CRASHING)

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from auth.databases import LOGIN, Postgres
+from compatibility.archives import BEFORE_0_7
 from harness.backup import corqtt
 from harness.broker import SpawnedBroker
 from harness.ports import free_ports
@@ -119,10 +120,13 @@ def verify_store(folder: Path, server: Postgres) -> None:
         assert_rows(folder, table, QUEUED | {value: tenant for value, tenant in REFUSED.items() if tenant != "bolt"})
 
 
-def verify_backup(folder: Path, server: Postgres) -> None:
+def verify_backup(release: Path, folder: Path, server: Postgres) -> None:
     """The database is new, so it gets the whole queue."""
     corqtt("restore", folder / "backup", *store_flags("fjall", folder / "restored"), "--node-name=single")
     table = Table(server, folder, COLUMNS)
     with running(folder / "restored", table) as site:
         site.drain()
         assert_rows(folder, table, WRITTEN | QUEUED)
+        if release not in BEFORE_0_7:
+            assert site.resend()["sent"] == len(REFUSED)
+            assert_rows(folder, table, REFUSED | WRITTEN | QUEUED)

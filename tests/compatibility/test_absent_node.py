@@ -16,7 +16,7 @@ from harness.cluster import Cluster
 from harness.login import bearer
 from sinks.site import operator
 
-PROTOCOL_LEVEL = 9
+PROTOCOL_LEVEL = 10
 STORES = {"cluster.tar.xz": "redb", "users-cluster.tar.xz": "redb", "replicas.tar.xz": "fjall"}
 ARCHIVES = [release / name for name in STORES for release in releases_with(name)]
 

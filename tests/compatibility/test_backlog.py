@@ -5,13 +5,13 @@ import pytest
 
 from cluster.sessions import await_held
 from compatibility import backlog, outbox
-from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, each_release, unpack
+from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
 from crash.backlog import Consumer, checked_rows
 from harness.redis import store_flags
 
 
 @pytest.mark.parametrize("way", ("redb", "fjall", "redis"))
-@each_release(backlog.file_name("redb"), RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+@each_release(backlog.file_name("redb"), RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_long_queues_open_whole_and_in_order(release, way, spawn, tmp_path):
     with outbox.redis_for(way) as redis:
         backlog.unpack(release, way, tmp_path / "store", redis)
@@ -24,7 +24,7 @@ def test_long_queues_open_whole_and_in_order(release, way, spawn, tmp_path):
 
 
 @pytest.mark.parametrize("way", ("fjall", *(pytest.param(way, marks=pytest.mark.full) for way in ("redb", "redis"))))
-@each_release(outbox.file_name("fjall"), RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+@each_release(outbox.file_name("fjall"), RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_a_long_outbox_is_delivered_whole_and_in_order(release, way, tmp_path):
     with outbox.running(unpack(release / outbox.file_name(way), tmp_path / "nodes"), way) as cluster:
         await_held(cluster.nodes[0], [])

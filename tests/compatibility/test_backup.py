@@ -5,7 +5,7 @@ import lzma
 
 from cluster.sessions import resumed
 from compatibility import bans, tenancy
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, each_release
+from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release
 from compatibility.content import Content
 from harness import V5
 from harness.backup import corqtt
@@ -13,7 +13,7 @@ from harness.login import log_in
 from harness.redis import store_flags
 
 
-@each_release("backup.xz", RELEASE_0_4, RELEASE_0_5)
+@each_release("backup.xz", RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_the_backup_of_a_cluster_is_restored(release, spawn, tmp_path):
     flags = store_flags("redb", tmp_path)
     corqtt("restore", "-", *flags, stdin=lzma.decompress((release / "backup.xz").read_bytes()))

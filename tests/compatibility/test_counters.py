@@ -7,7 +7,7 @@ import pytest
 
 from cluster.sessions import HASTY, payloads_so_far, resumed
 from compatibility import counters
-from compatibility.archives import RELEASE_0_5, each_release, releases_with, three_nodes, unpack
+from compatibility.archives import RELEASE_0_5, RELEASE_0_6, each_release, releases_with, three_nodes, unpack
 from crash.backlog import await_fact, has_only
 from harness import V5
 from harness.backup import corqtt
@@ -25,7 +25,7 @@ def folder(release, tmp_path):
     return unpack(release / counters.ARCHIVE, tmp_path / "nodes")
 
 
-@each_release(counters.ARCHIVE, RELEASE_0_5)
+@each_release(counters.ARCHIVE, RELEASE_0_5, RELEASE_0_6)
 def test_a_backup_has_the_totals(folder, spawn, tmp_path):
     flags = store_flags("redb", tmp_path / "store")
     corqtt("restore", folder / "backup", *flags)
@@ -50,7 +50,7 @@ def test_a_queue_that_had_moved_is_whole_under_a_lower_limit(release, folder, sp
     assert payloads_so_far(resumed(broker, V5, "moved"), publisher, "moved", 1) == counters.MOVED + more
 
 
-@pytest.mark.parametrize("release", WITH_QUEUE_ALLOWANCES, ids=lambda release: release.name)
+@each_release(counters.ARCHIVE, RELEASE_0_6, among=WITH_QUEUE_ALLOWANCES)
 def test_a_queue_that_had_moved_keeps_its_allowance(folder, spawn, tmp_path):
     flags, limit = store_flags("redb", tmp_path / "store"), 10_000_000
     corqtt("store", "load", folder / "dump", *flags)

@@ -4,14 +4,14 @@
 import pytest
 
 from compatibility import repair
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, each_release, unpack
+from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
 from harness.backup import corqtt
 from harness.broker import ExitedAtStart
 from harness.cluster import Cluster
 from harness.redis import store_flags
 
 # The releases with this fixture also write `SYNCED` and `node.json`.
-pytestmark = each_release(repair.ARCHIVE, RELEASE_0_4, RELEASE_0_5)
+pytestmark = each_release(repair.ARCHIVE, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 
 
 def test_a_repaired_store_opens_with_its_findings(release, tmp_path):

@@ -6,7 +6,8 @@ import pytest
 from compatibility import delayed
 from compatibility.archives import HERE, releases_with, unpack
 
-ARCHIVES = [delayed.FORMAT_1, *(release / delayed.ARCHIVE for release in releases_with(delayed.ARCHIVE))]
+ARCHIVES = [release / delayed.ARCHIVE for release in releases_with(delayed.ARCHIVE)]
+ARCHIVES.append(pytest.param(delayed.FORMAT_1, marks=pytest.mark.full))
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: str(archive.relative_to(HERE)))

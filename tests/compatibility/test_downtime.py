@@ -7,14 +7,14 @@ import pytest
 
 from cluster.sessions import resumed
 from compatibility import downtime
-from compatibility.archives import RELEASE_0_5, each_release, unpack
+from compatibility.archives import RELEASE_0_5, RELEASE_0_6, each_release, unpack
 from harness import V5
 from harness.redis import store_flags
 from small.test_clock import DAY
 
 
 @pytest.mark.parametrize("store", downtime.STORES)
-@each_release(downtime.ARCHIVE, RELEASE_0_5)
+@each_release(downtime.ARCHIVE, RELEASE_0_5, RELEASE_0_6)
 def test_a_queued_message_expires_at_its_true_time(release, store, spawn, tmp_path):
     flags = store_flags("redb", unpack(release / downtime.ARCHIVE, tmp_path / "stores") / store)
     message = resumed(spawn(arguments=flags), V5, "device").expect_message()

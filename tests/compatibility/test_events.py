@@ -5,16 +5,17 @@ import contextlib
 
 import pytest
 
-from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, each_release, unpack
-from compatibility.events import ARCHIVE, KINDS, STORY, running
+from compatibility.archives import BEFORE_0_7, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from compatibility.events import ARCHIVE, KINDS, STORE, STORY, running
 from events.presence import until
 from harness.receiver import Receiver
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@each_release(ARCHIVE, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+@each_release(ARCHIVE, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_the_buffer_is_sent_and_the_ledgers_clients_are_reported(release, kind, tmp_path):
-    with contextlib.closing(Receiver().open()) as receiver, running(unpack(release / ARCHIVE, tmp_path / "data"), kind, receiver):
+    folder, store = unpack(release / ARCHIVE, tmp_path / "data"), "memory" if release in BEFORE_0_7 else STORE
+    with contextlib.closing(Receiver().open()) as receiver, running(folder, kind, receiver, store):
 
         def events_of(name):
             return [event for event in receiver.events if event["clientid"] == name][: len(STORY)]

@@ -2,9 +2,10 @@
 """The backlogs of a release's cluster, with those of a node that has left it. tests/kafka sends their records."""
 
 from compatibility import handed_over
-from compatibility.archives import each_release, unpack
+from compatibility.archives import SINCE_0_7, each_release, unpack
 
 
-@each_release(handed_over.ARCHIVE)
-def test_events_arrive_in_order_letters_can_be_sent_again_and_a_loss_is_reported(release, tmp_path):
-    handed_over.verify(unpack(release / handed_over.ARCHIVE, tmp_path / "nodes"))
+# CI reads the spools of the later releases in a single broker.
+@each_release(handed_over.ARCHIVE, *SINCE_0_7)
+def test_events_arrive_in_order_letters_can_be_sent_again_and_the_rest_is_reported(release, tmp_path):
+    handed_over.verify(release, unpack(release / handed_over.ARCHIVE, tmp_path / "nodes"))

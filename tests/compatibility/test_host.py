@@ -2,9 +2,9 @@
 """A service finds the store and the token keys that a release has stored under another host name."""
 
 from compatibility import host
-from compatibility.archives import each_release, unpack
+from compatibility.archives import RELEASE_0_6, each_release, unpack
 
 
-@each_release(host.ARCHIVE)
+@each_release(host.ARCHIVE, RELEASE_0_6)
 def test_a_token_resumes_its_session_while_the_provider_is_down(release, tmp_path):
     host.verify(unpack(release / host.ARCHIVE, tmp_path / "service"))

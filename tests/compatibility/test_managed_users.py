@@ -2,9 +2,9 @@
 """The users that a release has managed outlast old copies of their files."""
 
 from compatibility import managed_users
-from compatibility.archives import RELEASE_0_5, each_release, unpack
+from compatibility.archives import RELEASE_0_5, RELEASE_0_6, each_release, unpack
 
-pytestmark = each_release(managed_users.ARCHIVE, RELEASE_0_5)
+pytestmark = each_release(managed_users.ARCHIVE, RELEASE_0_5, RELEASE_0_6)
 
 
 def test_old_copies_of_the_users_files_take_nothing_back(release, tmp_path):

@@ -17,7 +17,7 @@ import yaml
 from bridges.operator import LETTERS, letters
 from compatibility import events, handed_over
 from compatibility import letters as released_letters
-from compatibility.archives import BEFORE_0_6, HERE, each_release, three_nodes, unpack
+from compatibility.archives import BEFORE_0_6, BEFORE_0_7, HERE, each_release, three_nodes, unpack
 from compatibility.old_files import await_no_old_files, old_files
 from harness.broker import SpawnedBroker
 from harness.login import bearer
@@ -44,7 +44,7 @@ def nobody():
 
 
 @pytest.mark.full
-@each_release(released_letters.ARCHIVE)
+@each_release(released_letters.ARCHIVE, among=BEFORE_0_7)
 @pytest.mark.parametrize("is_repeated", [False, True], ids=["once", "repeated"])
 def test_the_store_has_the_letters_and_the_waiting_events_once(release, tmp_path, is_repeated):
     folder = unpack(release / released_letters.ARCHIVE, tmp_path / "site")
@@ -58,7 +58,7 @@ def test_the_store_has_the_letters_and_the_waiting_events_once(release, tmp_path
 
 
 @pytest.mark.full
-@each_release(handed_over.ARCHIVE)
+@each_release(handed_over.ARCHIVE, among=BEFORE_0_7)
 def test_a_cluster_that_repeats_its_migration_sends_each_event_with_its_id(release, tmp_path):
     folder = unpack(release / handed_over.ARCHIVE, tmp_path / "nodes")
     released = json.loads((folder / handed_over.RELEASED).read_text())
@@ -80,7 +80,7 @@ def test_a_cluster_that_repeats_its_migration_sends_each_event_with_its_id(relea
         handed_over.assert_kept(released["letters"], handed_over.all_letters(bearer(cluster.nodes[0], operator().token)))
 
 
-@each_release(events.ARCHIVE, *BEFORE_0_6)
+@each_release(events.ARCHIVE, *BEFORE_0_6, among=BEFORE_0_7)
 def test_with_the_memory_store_a_buffer_goes_only_once_it_is_delivered(release, tmp_path):
     folder = unpack(release / events.ARCHIVE, tmp_path / "data")
     with contextlib.closing(Receiver().open()) as receiver:
@@ -89,12 +89,12 @@ def test_with_the_memory_store_a_buffer_goes_only_once_it_is_delivered(release, 
             return {of["payload"]: of["id"] for request in list(requests) for of in request.events if "payload" in of}
 
         receiver.answer = lambda _request: 503
-        with events.running(folder, "single", receiver):
+        with events.running(folder, "single", receiver, "memory"):
             tried = until(lambda: published(receiver.requests), bool, "the buffer's events are tried")
         assert "webhook.redb" in [path.name for path in old_files(folder / "single")]
 
         receiver.answer = lambda _request: 200
-        with events.running(folder, "single", receiver):
+        with events.running(folder, "single", receiver, "memory"):
             await_no_old_files(folder / "single")
         sent = published(receiver.accepted)
         assert sent.keys() == {"early", "gone", "late"}

@@ -5,11 +5,11 @@ import shutil
 
 from cluster.keeping import READY_SECONDS
 from compatibility import bans, tenancy
-from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, each_release, three_nodes, unpack
+from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, three_nodes, unpack
 from compatibility.content import Content
 
 
-@each_release("replicas.tar.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+@each_release("replicas.tar.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_a_deleted_store_comes_back_from_its_copies(release, tmp_path):
     folder = unpack(release / "replicas.tar.xz", tmp_path / "nodes")
     shutil.rmtree(folder / "2/store/fjall")

@@ -2,9 +2,9 @@
 """HTTP logins and MQTT users that a release has stored. tests/kafka sends its bridge's buffers."""
 
 from compatibility import services
-from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, each_release
+from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release
 
-pytestmark = each_release(services.ARCHIVE, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+pytestmark = each_release(services.ARCHIVE, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 
 
 def test_logins_users_and_their_sessions_open(release, tmp_path):

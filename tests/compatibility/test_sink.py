@@ -5,12 +5,12 @@ import contextlib
 
 from auth.databases import Postgres
 from compatibility import sink
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, each_release, unpack
+from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
 
 
-@each_release(sink.ARCHIVE, RELEASE_0_4, RELEASE_0_5)
+@each_release(sink.ARCHIVE, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_a_sink_writes_each_message_of_a_store_or_a_backup_once(release, tmp_path):
     folder = unpack(release / sink.ARCHIVE, tmp_path / "sink")
     with contextlib.closing(Postgres()) as server:
         sink.verify_store(folder, server)
-        sink.verify_backup(folder, server)
+        sink.verify_backup(release, folder, server)

@@ -2,9 +2,9 @@
 """The sessions that a release has stored for several auth sources."""
 
 from compatibility import sources
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, each_release, unpack
+from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
 
 
-@each_release(sources.ARCHIVE, RELEASE_0_4, RELEASE_0_5)
+@each_release(sources.ARCHIVE, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_a_session_still_belongs_to_its_source_and_tenant(release, tmp_path):
     sources.verify(unpack(release / sources.ARCHIVE, tmp_path / "site"))

@@ -6,7 +6,8 @@ import pytest
 from compatibility import spools
 from compatibility.archives import HERE, releases_with, unpack
 
-ARCHIVES = [spools.FORMAT_1, *(release / spools.ARCHIVE for release in releases_with(spools.ARCHIVE))]
+ARCHIVES = [release / spools.ARCHIVE for release in releases_with(spools.ARCHIVE)]
+ARCHIVES.append(pytest.param(spools.FORMAT_1, marks=pytest.mark.full))
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: str(archive.relative_to(HERE)))

@@ -9,7 +9,17 @@ import pytest
 
 from cluster.sessions import await_held
 from compatibility import bans, tenancy, wills
-from compatibility.archives import BEFORE_0_3, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, each_release, import_keys, three_nodes, unpack
+from compatibility.archives import (
+    BEFORE_0_3,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    each_release,
+    import_keys,
+    three_nodes,
+    unpack,
+)
 from compatibility.content import Content
 from harness import DEADLINE
 from harness.broker import binary
@@ -32,27 +42,27 @@ def store(*arguments, stdin=b""):
 
 
 @pytest.mark.parametrize("way", ENGINES)
-@each_release("redb.tar.xz", RELEASE_0_4, RELEASE_0_5)
+@each_release("redb.tar.xz", RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_an_embedded_store_opens(release, way, spawn, tmp_path):
     flags = store_flags(way, unpack(release / f"{way}.tar.xz", tmp_path / "store"))
     verify(release, "single", [spawn(arguments=flags, listeners=tenancy.listeners())])
 
 
 @pytest.mark.parametrize("way", ENGINES)
-@each_release("redb.tar.xz", RELEASE_0_4, RELEASE_0_5)
+@each_release("redb.tar.xz", RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_an_embedded_store_passes_the_offline_check(release, way, tmp_path):
     store("check", *store_flags(way, unpack(release / f"{way}.tar.xz", tmp_path / "store")))
 
 
 @pytest.mark.parametrize("way", ENGINES)
-@each_release("dump.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+@each_release("dump.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_a_dump_loads(release, way, spawn, tmp_path):
     flags = store_flags(way, tmp_path / "store")
     store("load", "-", *flags, stdin=lzma.decompress((release / "dump.xz").read_bytes()))
     verify(release, "single", [spawn(arguments=flags, listeners=tenancy.listeners())])
 
 
-@each_release("redis.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+@each_release("redis.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_the_keys_in_redis_open(release, spawn):
     with contextlib.closing(Redis()) as redis:
         import_keys(redis, release / "redis.xz")
@@ -61,7 +71,7 @@ def test_the_keys_in_redis_open(release, spawn):
         broker.stop()
 
 
-@each_release("cluster.tar.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+@each_release("cluster.tar.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 def test_the_folders_of_three_nodes_open(release, tmp_path):
     with three_nodes(unpack(release / "cluster.tar.xz", tmp_path / "nodes"), listeners=tenancy.listeners()) as cluster:
         members = get(cluster.nodes[0], "/cluster/ms")[1]

@@ -15,10 +15,15 @@ from cluster.test_presence import await_retained
 from compatibility.archives import BEFORE_0_6, ClusterApart, three_nodes
 from compatibility.snapshots import LONG_TOPIC, fill_log
 from harness import V5
+from harness.backup import corqtt
 from harness.broker import SpawnedBroker
+from harness.redis import store_flags
 from harness.wire import Wire
+from sinks.site import operator
 
 ARCHIVE = "deferred-wills.tar.xz"
+# In that archive, from 0.7.0 on.
+BACKUP = "backup"
 PREFIXES = ("early", "late")
 # The writer has this long from the first drain to the kill. The wait begins again at the next start.
 DEFERRAL_SECONDS = 20
@@ -39,9 +44,9 @@ def verify_due(release: Path, prefix: str, nodes: Sequence[SpawnedBroker]) -> No
 
 
 def write(folder: Path) -> None:
-    """Two nodes are drained, and defer their clients' wills."""
+    """Two nodes are drained, and defer their clients' wills. Beside the nodes, the folder gets their backup."""
     mqtt = {"limits": {"drain-timeout": f"{DEFERRAL_SECONDS}s"}}
-    cluster = ClusterApart(3, directory=folder, store="fjall", at_once=True, mqtt=mqtt, level="info")
+    cluster = ClusterApart(3, directory=folder, store="fjall", at_once=True, mqtt=mqtt, more=operator().settings, level="info")
     try:
         cluster.await_votes()
         first, *drained = cluster.nodes
@@ -61,6 +66,7 @@ def write(folder: Path) -> None:
             earlier.publish(f"{prefix}/noted", b"note 0", qos=1, retain=True)
             if prefix == "early":
                 fill_log(cluster, LONG_TOPIC)
+        operator().back_up(first, folder / BACKUP)
         # The deferrals have no acknowledgement that a client could wait for.
         time.sleep(1)
         assert all(node.metric("corqtt_table_rows", table="wills") == 6 for node in cluster.nodes), "a deferral has ended"
@@ -72,7 +78,22 @@ def verify(folder: Path) -> None:
     """Only its date tells a will that the connection of "back" began after it, and that of "noted" before it."""
     with three_nodes(folder, store="fjall", level="info") as cluster:
         await_wills_left(cluster.nodes[0], 0)
-        for prefix in PREFIXES:
-            wanted = {"back": b"online 1", "away": b"offline 0", "noted": b"offline 0"}
-            await_retained(cluster.nodes, prefix, {f"{prefix}/{name}": payload for name, payload in wanted.items()})
+        await_statuses(cluster.nodes, back=b"online 1")
         await_superseded(cluster.nodes, len(PREFIXES))
+
+
+def verify_backup(folder: Path) -> None:
+    """No connection outlasts a restore, so no will yields."""
+    flags = store_flags("redb", folder / "restored")
+    corqtt("restore", folder / BACKUP, *flags)
+    broker = SpawnedBroker(arguments=flags, level="info")
+    try:
+        await_statuses([broker], back=b"offline 0")
+    finally:
+        broker.kill()
+
+
+def await_statuses(nodes: Sequence[SpawnedBroker], back: bytes) -> None:
+    for prefix in PREFIXES:
+        wanted = {"back": back, "away": b"offline 0", "noted": b"offline 0"}
+        await_retained(nodes, prefix, {f"{prefix}/{name}": payload for name, payload in wanted.items()})

@@ -3,6 +3,7 @@
 
     CORQTT_BIN=RELEASE PYTHONPATH=tests target/test-venv/bin/python -m compatibility.write COMMIT
 
+It needs root, Redis, PostgreSQL, kcat and the jars of Kafka.
 Brokers end by SIGKILL, so their files are as a crash leaves them. 8f472fa has no route that makes a ban; its bans were
 written by that commit with 8f472fa/ban.patch.
 """
@@ -27,15 +28,19 @@ from compatibility import (
     delayed,
     downtime,
     events,
+    fleet,
+    full_output,
     handed_over,
     host,
     init_folders,
     interface,
+    kafka_letters,
     letters,
     managed_users,
     mqtt_bridge,
     outbox,
     repair,
+    rewriting,
     services,
     shared_groups,
     sink,
@@ -145,6 +150,9 @@ ARCHIVES: dict[str, Callable[[Path], None]] = {
     events.ARCHIVE: write_events,
     **{kind.ARCHIVE: kind.write for kind in (downtime, init_folders, letters, managed_users, mqtt_bridge, repair, sink, sources)},
     **{kind.ARCHIVE: kind.write for kind in (delayed, handed_over, host, shared_groups, spools, wills)},
+    **{kind.ARCHIVE: kind.write for kind in (fleet, full_output, kafka_letters, rewriting)},
+    mqtt_bridge.RECORDS_ARCHIVE: mqtt_bridge.write_records,
+    shared_groups.FAILED_ARCHIVE: shared_groups.write_failed,
     counters.ARCHIVE: partial(counters.write, kind=ClusterApart),
     services.ARCHIVE: services.write,
     services.SEQUENCE_ARCHIVE: partial(services.write, sequence=True),
