@@ -2,8 +2,8 @@
 """Three nodes with backlogs of their own, and with those of a fourth that has left.
 
 The backlogs are events for a webhook, those of failing clients that wait apart, records for Kafka, and dead letters of the
-webhook and of both directions of a bridge. Only the fourth node had the webhook "lonely". With 0.6.0, its inventory reports
-those events as lost; later releases hand them over too.
+webhook and of both directions of a bridge. Only the fourth node had the webhook "lonely". Release 0.6.0 has lost
+its events; later releases hand them over too.
 Fixtures are written once, so the names and messages here must not change.
 """
 
@@ -20,7 +20,6 @@ from bridges.operator import LETTERS, letters
 from cluster.sessions import admitted, leave
 from compatibility.archives import BEFORE_0_7, ClusterApart, three_nodes
 from compatibility.letters import HOOK, HUB, LARGE, STATUSES, far_ends
-from events.leaving import LOST
 from harness import V5
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster
@@ -35,7 +34,6 @@ from tenants.site import door, listeners, put
 ARCHIVE = "handed-over.tar.xz"
 # The events that the release itself sends from these files, and the letters that it lists.
 RELEASED = "released.json"
-BACKLOGS = "/api/v1/cluster/backlogs"
 TENANTS = (None, "acme")
 # The place of the node that has left, and those of the nodes with a rejected and a waiting client.
 LEAVER = 3
@@ -186,11 +184,7 @@ def verify(release: Path, folder: Path) -> None:
             assert_kept(released["events"][key], events)
         assert_kept(released["letters"], all_letters(admin))
         verify_letters(cluster, receiver, remote)
-        if release in BEFORE_0_7:
-            lost = [(of["node"], of["source"], of["count"]) for of in admin.get(BACKLOGS)["items"] if of["lost"]]
-            assert lost == [("node4", "webhook/lonely", len(PAYLOADS))]
-            assert cluster.nodes[0].metric(LOST) == len(PAYLOADS)
-        else:
+        if release not in BEFORE_0_7:
             assert sum(of["count"] for of in admin.get("/api/v1/outputs") if of["name"] == "webhook/lonely") == len(PAYLOADS)
 
 

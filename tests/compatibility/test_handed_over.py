@@ -7,5 +7,5 @@ from compatibility.archives import SINCE_0_7, each_release, unpack
 
 # CI reads the spools of the later releases in a single broker.
 @each_release(handed_over.ARCHIVE, *SINCE_0_7)
-def test_events_arrive_in_order_letters_can_be_sent_again_and_the_rest_is_reported(release, tmp_path):
+def test_events_arrive_in_order_and_letters_can_be_sent_again(release, tmp_path):
     handed_over.verify(release, unpack(release / handed_over.ARCHIVE, tmp_path / "nodes"))
