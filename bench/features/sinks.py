@@ -19,7 +19,7 @@ from harness.broker import TARGET, SpawnedBroker, resident_bytes
 from harness.ports import free_ports
 from harness.redis import store_flags
 from sinks.servers import Influx, Measurement, Table
-from sinks.site import Site, flood, settings, until
+from sinks.site import SinkBroker, flood, settings, until
 
 COLUMNS = "time timestamptz NOT NULL, sensor text NOT NULL, celsius float8 CHECK (celsius > -273), note text"
 SOURCES = {"time": "arrived", "sensor": "topic.2", "celsius": "payload.value", "note": "payload.note"}
@@ -48,17 +48,17 @@ def payloads(count: int, bad: Sequence[bytes] = ()) -> list[bytes]:
 
 
 @contextlib.contextmanager
-def broker(*sinks: dict, **limits: str) -> Iterator[Site]:
+def broker(*sinks: dict, **limits: str) -> Iterator[SinkBroker]:
     with tempfile.TemporaryDirectory(dir=TARGET) as directory:
         conf = settings(*sinks, mqtt={"limits": limits})
         spawned = SpawnedBroker(conf=conf, level="info", arguments=store_flags("fjall", directory))
         try:
-            yield Site(spawned)
+            yield SinkBroker(spawned)
         finally:
             spawned.kill()
 
 
-def drain(site: Site, sink: dict) -> float:
+def drain(site: SinkBroker, sink: dict) -> float:
     """The seconds from a working URL to an empty queue."""
     began = time.monotonic()
     site.reload(sink)

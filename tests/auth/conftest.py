@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from auth.deployment import Site
+from auth.deployment import Deployment
 from auth.migration import Migration
 from auth.sources import SOURCES, UsersFile
 from harness.login import bearer, dashboard_command
@@ -34,7 +34,7 @@ def open_site(tmp_path_factory):
     with contextlib.ExitStack() as stack:
 
         def start(source=None, more=None, **options):
-            site = Site(tmp_path_factory.mktemp("site"), source or UsersFile(), more, **options)
+            site = Deployment(tmp_path_factory.mktemp("site"), source or UsersFile(), more, **options)
             return stack.enter_context(contextlib.closing(site))
 
         yield start

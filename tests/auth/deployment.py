@@ -56,7 +56,7 @@ def killed(server):
             server.start()
 
 
-class Site:
+class Deployment:
     """`source` has `kind` and `settings`; `more` overrides keys of its file, and `auth` keys of the broker's block."""
 
     def __init__(self, directory, source, more=None, *, blacklist=None, auth=None, dashboard=None, **options):

@@ -39,7 +39,7 @@ def names(message):
     return message.properties.get("user_property", [])
 
 
-class Site(contextlib.ExitStack):
+class NamedUsers(contextlib.ExitStack):
     """The settings of brokers with the users ann, bob and backend, who may use every topic."""
 
     def __init__(self, directory):
@@ -66,7 +66,7 @@ class Site(contextlib.ExitStack):
 
 @pytest.fixture
 def site(tmp_path):
-    with Site(tmp_path) as made:
+    with NamedUsers(tmp_path) as made:
         yield made
 
 

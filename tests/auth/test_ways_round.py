@@ -60,7 +60,7 @@ class Users:
         return {"auth": {"way": 1, "datasource": 5, "conf-path": str(self.path), "blacklist-path": str(self.list)}}
 
 
-class Site:
+class HereAndThere:
     """`here` and `there` are one broker, or two nodes of a cluster."""
 
     def __init__(self, users, nodes):
@@ -99,7 +99,7 @@ def site(request, tmp_path_factory):
         cluster = Cluster(2, directory=directory, at_once=True, more=users.settings)
         cluster.await_ready()
         nodes = cluster.nodes
-    yield Site(users, nodes)
+    yield HereAndThere(users, nodes)
     for node in nodes:
         node.kill()
     assert not any(node.panicked for node in nodes)
@@ -436,7 +436,7 @@ def test_another_node_judges_the_wills_and_the_sessions_of_a_dead_one(tmp_path):
         root = client(survivors[0], "root")
         for topic in ("read-only/key", "read-only/value"):
             assert root.publish(topic, qos=1).reason == 0
-        Site(users, survivors).change("ann", {"read-only/value": 1, "read-only/end": 1})
+        HereAndThere(users, survivors).change("ann", {"read-only/value": 1, "read-only/end": 1})
 
         victim.kill()
         assert seen.expect_message().topic == "from-loopback/will"

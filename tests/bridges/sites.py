@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site of one node or of three, with the same methods."""
+"""A site with bridges, and what its API says of them."""
 
 import pytest
 
-from harness.cluster import Cluster, place_of
+from harness import unique
+from harness.cluster import place_of
 from harness.http import Api
+from harness.site import Site
 
 from .brokers import report, set_bridges
 from .operator import await_fact
@@ -12,24 +14,14 @@ from .operator import await_fact
 SIZES = [1, pytest.param(3, marks=pytest.mark.full)]
 
 
-class Site:
-    def __init__(self, bed, size, *bridges):
-        self._cluster = self._single = None
-        if size == 1:
-            self._single = bed.broker(bridges=list(bridges))
-            return
-        directory = bed.directory / f"site{len(bed.brokers)}"
-        directory.mkdir()
-        self._cluster = Cluster(
-            size, directory=directory, store="fjall", at_once=True, level="info", mqtt={"bridges": list(bridges)}
-        )
-        bed.callback(self._cluster.kill)
-        bed.brokers += self._cluster.nodes
-        self._cluster.await_votes()
+class BridgeSite(Site):
+    SINGLE_SHARDS = 2
 
-    @property
-    def nodes(self):
-        return self._cluster.nodes if self._cluster else [self._single]
+    def __init__(self, bed, size, *bridges):
+        super().__init__(bed.directory / unique(), size, {"mqtt": {"bridges": list(bridges)}})
+        bed.enter_context(self)
+        if not self.cluster:
+            self.callback(self.stop)
 
     def report(self, fact=lambda found: found["state"] == "connected"):
         return report(self.nodes[0], fact, 60)
@@ -39,27 +31,19 @@ class Site:
 
     def other_node(self):
         """In a cluster, one that does not run the bridge."""
-        if self._single:
-            return self._single
+        if not self.cluster:
+            return self.nodes[0]
         return self.nodes[place_of(self.report(lambda found: found["state"] != "standby")["node"]) - 1]
 
-    def reload(self, *bridges):
-        if self._single:
-            return self._single.set_bridges(*bridges)
+    def reload_with(self, *bridges):
         for node in self.nodes:
             set_bridges(node, *bridges)
-        return None
 
-    def restart(self, *bridges):
-        if self._single:
-            self._single.stop()
-            self._single.mqtt["bridges"] = list(bridges)
-            return self._single.start()
-        self._cluster.await_copies()
-        self._cluster.kill()
-        self._cluster.settings["mqtt"] = {"bridges": list(bridges)}
-        self._cluster.bring_back(*self._cluster.places)
-        return self._cluster.await_ready()
+    def restart_with(self, *bridges):
+        self.blocks["mqtt"]["bridges"] = list(bridges)
+        if self.cluster:
+            self.cluster.await_copies()
+        self.restart("kill" if self.cluster else "stop")
 
     def session(self, name="hub"):
         def ask():

@@ -8,7 +8,7 @@ import yaml
 
 from bridges.brokers import bridge, report, rule
 from bridges.operator import await_fact
-from bridges.sites import SIZES, Site
+from bridges.sites import SIZES, BridgeSite
 from bridges.test_remotes import retained
 from bridges.testbed import until
 from harness import V5, wire
@@ -25,7 +25,7 @@ def test_a_rule_without_qos_keeps_acknowledged_messages_through_an_outage(bed, s
     remote = bed.broker("mosquitto")
     link = bed.link(remote)
     link.cut(stays_down=True)
-    site = Site(bed, size, bridge(link.port, {"filter": "up/#"}))
+    site = BridgeSite(bed, size, bridge(link.port, {"filter": "up/#"}))
     here, there = bed.client(site.other_node()), bed.client(remote)
     there.subscribe("up/#", qos=2)
     site.await_down()
@@ -41,7 +41,7 @@ def test_a_rule_without_qos_keeps_acknowledged_messages_through_an_outage(bed, s
 @pytest.mark.parametrize("size", SIZES)
 def test_a_will_is_forwarded(bed, size):
     remote = bed.broker("mosquitto")
-    site = Site(bed, size, bridge(remote.bridge_port, {"filter": "cp/+/status"}))
+    site = BridgeSite(bed, size, bridge(remote.bridge_port, {"filter": "cp/+/status"}))
     site.report()
     there = bed.client(remote, "cp/#")
     wire.opened(site.other_node(), V5, "mortal", will=wire.will_of(V5, "cp/7/status", b"offline"))[0].reset()
@@ -52,7 +52,7 @@ def test_a_will_is_forwarded(bed, size):
 @pytest.mark.parametrize("size", SIZES)
 def test_two_sites_with_the_same_names_each_get_their_own_commands(bed, size):
     remote = bed.broker("mosquitto")
-    sites = [Site(bed, size, bridge(remote.bridge_port, rule("cmd", "in", remote=f"{at}/"))) for at in range(2)]
+    sites = [BridgeSite(bed, size, bridge(remote.bridge_port, rule("cmd", "in", remote=f"{at}/"))) for at in range(2)]
     assert len({site.report()["client_id"] for site in sites}) == 2
     receivers, there = [bed.client(site.other_node(), "cmd") for site in sites], bed.client(remote)
     for number in range(200):
@@ -79,7 +79,7 @@ def test_the_client_id_stays_when_the_node_is_renamed(bed):
 @pytest.mark.full
 def test_the_client_id_stays_when_another_node_runs_the_bridge(bed):
     remote = bed.broker()
-    site = Site(bed, 3, bridge(remote.bridge_port, rule("a")))
+    site = BridgeSite(bed, 3, bridge(remote.bridge_port, rule("a")))
     before, other = site.report(), site.other_node()
     site.nodes[(site.nodes.index(other) + 1) % 3].stop()
     after = report(other, lambda found: found["state"] == "connected" and found["node"] != before["node"], 60)
@@ -108,7 +108,7 @@ def test_sites_with_the_memory_store_have_different_ids_that_outlast_a_restart(b
 def test_both_sides_end_with_one_retained_value_after_a_partition(bed, kind, version, size):
     remote = bed.broker(kind)
     link = bed.link(remote, round_trip=0.004)
-    site = Site(bed, size, bridge(link.port, rule("#", "both", local="t/", remote="r/"), version=version))
+    site = BridgeSite(bed, size, bridge(link.port, rule("#", "both", local="t/", remote="r/"), version=version))
     site.report()
     node = site.other_node()
     here, there = bed.client(node), bed.client(remote)

@@ -5,7 +5,7 @@ import pytest
 
 from bridges.brokers import bridge, rule, set_bridges
 from bridges.operator import await_fact
-from bridges.sites import SIZES, Site
+from bridges.sites import SIZES, BridgeSite
 from bridges.testbed import three_nodes, until
 from harness.login import first_login
 from harness.ports import free_ports
@@ -14,13 +14,13 @@ PAYLOADS = [b"%d" % number for number in range(100)]
 
 
 @pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("change", [Site.reload, Site.restart], ids=["reload", "restart"])
+@pytest.mark.parametrize("change", [BridgeSite.reload_with, BridgeSite.restart_with], ids=["reload", "restart"])
 def test_a_renamed_bridge_takes_nothing_more_and_sends_its_queue_when_it_returns(bed, size, change):
     remote = bed.broker()
     link = bed.link(remote)
     link.cut(stays_down=True)
     hub, there = bridge(link.port, rule("up/#")), bed.client(remote, "up/#")
-    site = Site(bed, size, hub)
+    site = BridgeSite(bed, size, hub)
     client_id, here = site.await_down()["client_id"], bed.client(site.other_node())
     for payload in PAYLOADS:
         here.publish("up/a", payload, qos=1)
@@ -36,11 +36,11 @@ def test_a_renamed_bridge_takes_nothing_more_and_sends_its_queue_when_it_returns
 
 
 def test_a_command_drops_the_queue_of_a_removed_bridge(bed):
-    site = Site(bed, 1, bridge(free_ports(1)[0], rule("#")))
+    site = BridgeSite(bed, 1, bridge(free_ports(1)[0], rule("#")))
     bed.client(site.nodes[0]).publish("a", qos=1)
-    site.reload()
+    site.reload_with()
     assert site.await_retired()["queue"] == 1
-    first_login(site.nodes[0].spawned).delete("/api/v1/client/session", id="$bridge:hub")
+    first_login(site.nodes[0]).delete("/api/v1/client/session", id="$bridge:hub")
     assert site.session() is None
 
 

@@ -19,7 +19,7 @@ from harness.ports import free_ports
 from harness.redis import store_flags
 from harness.wire import properties
 from sinks.servers import Table
-from sinks.site import Site, operator, settings
+from sinks.site import SinkBroker, operator, settings
 from tenants.site import TENANTS, door, listeners
 
 ARCHIVE = "sinks.tar.xz"
@@ -34,18 +34,18 @@ QUEUED = {3: None, 4: "acme", 5: "bolt"}
 
 
 @contextlib.contextmanager
-def running(store: Path, table: Table, *, is_reachable: bool = True) -> Iterator[Site]:
+def running(store: Path, table: Table, *, is_reachable: bool = True) -> Iterator[SinkBroker]:
     """The broker is killed at the end."""
     sink = table.sink(SOURCES, tenant="*", port=None if is_reachable else free_ports(1)[0])
     flags = [*store_flags("fjall", store), "--node-name=single"]
     broker = SpawnedBroker(conf=settings(sink), listeners=listeners(), arguments=flags, shards=2, level="info")
     try:
-        yield Site(broker)
+        yield SinkBroker(broker)
     finally:
         broker.kill()
 
 
-def publish(site: Site, messages: dict[int, str | None]) -> None:
+def publish(site: SinkBroker, messages: dict[int, str | None]) -> None:
     block = properties(("user_property", ("unit", "°C")))
     for value, tenant in messages.items():
         to = door(site.broker, tenant)
@@ -59,7 +59,7 @@ def write(folder: Path) -> None:
         table = Table(server, folder.parent, f"{COLUMNS} CONSTRAINT positive CHECK (value > 0)")
 
         @contextlib.contextmanager
-        def drained_copy() -> Iterator[Site]:
+        def drained_copy() -> Iterator[SinkBroker]:
             with running(shutil.copytree(store, copy), table) as site:
                 site.drain()
                 yield site

@@ -7,7 +7,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from auth.deployment import ACCEPTED, Site, User, eventually, may_publish
+from auth.deployment import ACCEPTED, Deployment, User, eventually, may_publish
 from auth.sources import BOTH, READ, SOURCES, UsersFile
 from dashboard.steps import confirm, fill, forget_refusals, press, row, visit
 from dashboard.tree import log_in, operators
@@ -24,7 +24,7 @@ def site(request, page, tmp_path):
     with contextlib.closing(UsersFile() if kind == "file" else SOURCES[kind](tmp_path)) as source:
         if kind == "postgresql":
             source.server.allow_changes()
-        with contextlib.closing(Site(tmp_path, source, **operators(tmp_path))) as site:
+        with contextlib.closing(Deployment(tmp_path, source, **operators(tmp_path))) as site:
             log_in(page, site.broker)
             yield site
             page.close()

@@ -4,7 +4,7 @@
 import pytest
 import yaml
 
-from auth.test_publisher_names import CLIENT_ID, FORGED, OF_ANN, OWN, Site, forged, names
+from auth.test_publisher_names import CLIENT_ID, FORGED, OF_ANN, OWN, NamedUsers, forged, names
 from delayed.schedule import ROUTE
 from harness.broker import ExitedAtStart
 from harness.redis import store_flags
@@ -16,7 +16,7 @@ REWRITE = [{"client": "old/+id", "broker": "meters/+id"}]
 
 @pytest.fixture
 def users(tmp_path):
-    with Site(tmp_path) as made:
+    with NamedUsers(tmp_path) as made:
         yield made
 
 

@@ -14,7 +14,7 @@ from harness.namespaces import Namespaces
 PLACES = 6
 
 
-class Site:
+class ContainerNetwork:
     """A network with a name service. Clients have the last place."""
 
     def __init__(self, folder):
@@ -54,7 +54,7 @@ def site(tmp_path):
     if os.geteuid() != 0 or subprocess.call(["unshare", "--net", "--mount", "true"], stderr=subprocess.DEVNULL):
         pytest.skip("containers need root and namespaces")
     umask = os.umask(0o022)
-    found = Site(tmp_path)
+    found = ContainerNetwork(tmp_path)
     yield found
     for container in found.containers:
         container.stop(signal.SIGKILL)

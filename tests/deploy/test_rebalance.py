@@ -12,21 +12,19 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cluster.sessions import admitted, payloads_so_far
+from deploy.balanced import BalancedCluster
 from deploy.balancer import Balancer
 from deploy.fleet import Fleet
 from harness import DEADLINE, V5, V311, Deadline
 from harness.backup import url
 from harness.cluster import Cluster
 from harness.ctl import Ctl
-from harness.http import Api
-from harness.ports import free_ports
-from harness.transport import LOOPBACK, listener
 from harness.wire import Wire, connect, opened, persistent
 
 DRAIN_SECONDS = 30
 
 
-class Site(contextlib.ExitStack):
+class Rebalancing(contextlib.ExitStack):
     """Three nodes with fixed ports, behind HAProxy."""
 
     def __init__(self, directory):
@@ -35,21 +33,12 @@ class Site(contextlib.ExitStack):
 
     def start(self, clients, balance="leastconn", drain_seconds=DRAIN_SECONDS):
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-        self._ports = [free_ports(2) for _ in range(3)]
-        settings = {"level": "info", "shards": 2, "mqtt": {"limits": {"drain-timeout": drain_seconds}}}
-        self.cluster = Cluster(0, places=3, directory=self.directory, store="fjall", at_once=True, **settings)
+        self.cluster = BalancedCluster(self.directory, shards=2, mqtt={"limits": {"drain-timeout": drain_seconds}})
         self.callback(self.cluster.kill)
-        for place in range(3):
-            self.cluster.nodes.append(self.spawn(place))
         self.cluster.await_votes()
         self.balancer = self.enter_context(contextlib.closing(Balancer(self.cluster.nodes, self.directory, clients + 500, balance)))
         self.fleet = self.enter_context(contextlib.closing(Fleet(self.balancer.port)))
         self.ctl = Ctl(self.directory, url(self.cluster.nodes[0]))
-
-    def spawn(self, place):
-        mqtt, http = (f"{LOOPBACK}:{port}" for port in self._ports[place])
-        listeners = [("proxy2", listener("proxy2") | {"address": mqtt})]
-        return self.cluster.spawn(place, listeners=listeners, http=http)
 
     def fill_two_nodes(self, clients, **kind):
         self.ctl.run("drain", "node3", "--wait")
@@ -58,12 +47,9 @@ class Site(contextlib.ExitStack):
         self.ctl.run("drain", "node3", "--undo")
         self.balancer.await_state("c03", "UP")
 
-    def clients(self):
-        return [Api(node).get("/api/v1/mqtt/stat/online") for node in self.cluster.nodes]
-
     def await_clients(self, holds):
         deadline = Deadline("the nodes have their clients")
-        while not holds(clients := self.clients()):
+        while not holds(clients := self.cluster.clients()):
             deadline.what = f"the nodes have other numbers of clients than {clients}"
             deadline.pause()
         return clients
@@ -71,7 +57,7 @@ class Site(contextlib.ExitStack):
 
 @pytest.fixture
 def site(tmp_path):
-    with Site(tmp_path) as site:
+    with Rebalancing(tmp_path) as site:
         yield site
 
 
@@ -127,10 +113,10 @@ def test_six_thousand_clients_are_even_within_a_minute_after_a_rolling_restart(s
         node.terminate()
         assert node.wait(90) == 0
         site.fleet.await_ready()
-        site.cluster.nodes[place] = site.spawn(place)
+        site.cluster.nodes[place] = site.cluster.spawn(place)
         site.ctl.run("nodes", "--wait")
         site.balancer.await_state(f"c0{place + 1}", "UP")
-    assert site.clients()[2] == 0
+    assert site.cluster.clients()[2] == 0
     seconds, wills = rebalance_under_load(site)
     assert seconds < 60
     # a will that was held back in vain would come now

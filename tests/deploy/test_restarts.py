@@ -11,13 +11,12 @@ import paho.mqtt.client as paho
 import pytest
 
 from applications.programs import Program
+from deploy.balanced import BalancedCluster
 from deploy.balancer import Balancer
 from harness import V5, V311, Deadline, unique
 from harness.broker import TARGET
-from harness.cluster import DEFAULT_DRAIN_DELAY, Cluster
-from harness.http import Api
-from harness.ports import free_ports
-from harness.transport import LOOPBACK, listener
+from harness.cluster import DEFAULT_DRAIN_DELAY
+from harness.transport import LOOPBACK
 from harness.wire import opened
 
 ROUNDS = int(os.environ.get("CORQTT_TEST_ROUNDS", "10"))
@@ -73,16 +72,13 @@ def js_options(name, kind, version):
     return {"protocolVersion": version} | {"empty": {"clientId": ""}, "changing": {}, "fixed": fixed}[kind]
 
 
-class Site(contextlib.ExitStack):
+class Restarting(contextlib.ExitStack):
     """Three nodes with default timeouts and fixed ports, HAProxy, and 30 devices."""
 
     def start(self, directory):
-        self._ports = [free_ports(2) for _ in range(3)]
-        self.cluster = Cluster(0, places=3, directory=directory, store="fjall", at_once=True, level="info", env=DEFAULT_DRAIN_DELAY)
+        self.cluster = BalancedCluster(directory, env=DEFAULT_DRAIN_DELAY)
         self.callback(lambda: print(*(node.log_tail(25) for node in self.cluster.nodes), sep="\n"))
         self.callback(self.cluster.kill)
-        for place in range(3):
-            self.cluster.nodes.append(self._spawn(place))
         self.cluster.await_votes()
         balancer = self._keep(Balancer(self.cluster.nodes, directory))
         balancer.connect()
@@ -97,18 +93,11 @@ class Site(contextlib.ExitStack):
     def _keep(self, started):
         return self.enter_context(contextlib.closing(started))
 
-    def _spawn(self, place):
-        mqtt, http = (f"{LOOPBACK}:{port}" for port in self._ports[place])
-        return self.cluster.spawn(place, listeners=[("proxy2", listener("proxy2") | {"address": mqtt})], http=http)
-
     def bring_back(self, place):
         """Returns when the next node may stop, as `corqtt ctl nodes --wait` does."""
-        self.cluster.nodes[place] = self._spawn(place)
+        self.cluster.nodes[place] = self.cluster.spawn(place)
         for each in self.cluster.places:
             self.cluster.await_copies(each, RETURN_SECONDS)
-
-    def clients(self):
-        return [Api(node).get("/api/v1/mqtt/stat/online") for node in self.cluster.nodes]
 
     def await_devices(self):
         """Returns once each device is connected, and has had the PUBACK of its `online`."""
@@ -117,7 +106,7 @@ class Site(contextlib.ExitStack):
             assert self._js.events("refused") + [each for device in self._paho for each in device.refusals] == []
             latest = {line.split()[1]: line.split()[0] for line in list(self._js.lines) if line.startswith(("up ", "down "))}
             up = {name for name, state in latest.items() if state == "up"} | {each.name for each in self._paho if each.is_up}
-            if up == self.names and sum(self.clients()) == len(up):
+            if up == self.names and sum(self.cluster.clients()) == len(up):
                 return
             deadline.what = f"{sorted(self.names - up)} are connected"
             deadline.pause()
@@ -138,7 +127,7 @@ class Site(contextlib.ExitStack):
 @pytest.mark.full
 @pytest.mark.timeout(120 + 120 * ROUNDS)
 def test_all_devices_are_connected_and_online_after_rolling_restarts_and_crashes(tmp_path):
-    with Site() as site:
+    with Restarting() as site:
         site.start(tmp_path)
         nodes = site.cluster.nodes
         for number in range(ROUNDS):
@@ -146,7 +135,7 @@ def test_all_devices_are_connected_and_online_after_rolling_restarts_and_crashes
                 nodes[place].stop()
                 site.bring_back(place)
             site.await_devices()
-            clients = site.clients()
+            clients = site.cluster.clients()
             victim = clients.index(max(clients))
             nodes[victim].kill()
             time.sleep(DOWN_SECONDS[number % len(DOWN_SECONDS)])

@@ -6,7 +6,7 @@ import pytest
 
 from docs.checkout import Checkout, NoPrivateNetworkError, private_network
 from docs.examples import RAN
-from docs.site import Site
+from docs.site import Production
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +33,7 @@ def servers(tmp_path, request):
     if os.geteuid():
         pytest.skip("namespaces and another user need root")
     marker = request.node.get_closest_marker("servers")
-    with Site(tmp_path, marker.args[0] if marker else 3) as site:
+    with Production(tmp_path, marker.args[0] if marker else 3) as site:
         site.build()
         yield site
 

@@ -23,7 +23,7 @@ OPERATORS = "etc/corqtt/users/dashboard.json"
 MESSAGES = [f"reading {number}" for number in range(20)]
 
 
-class Site(Machines):
+class Production(Machines):
     def go_to_production(self, init_flags=""):
         init, *later = STEPS
         # with other flags, init may print other text

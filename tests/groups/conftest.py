@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from groups.crew import Crew
-from groups.site import Site
+from harness.site import Site
 
 STRATEGIES = ("round-robin", "random", "local-first", "sticky", "hash-client", "hash-topic")
 

@@ -7,8 +7,9 @@ import pytest
 
 from cluster.test_backup import restored_broker, restored_cluster
 from groups.crew import HANGS, Crew
-from groups.site import STORE, dropped
+from groups.site import dropped
 from harness.backup import Operator
+from harness.site import STORE
 from tenants.site import door, listeners, put
 
 pytestmark = pytest.mark.full

@@ -15,7 +15,7 @@ import yaml
 
 from api.routes import eventually
 from groups.crew import HANGS, Crew
-from groups.site import Site, dropped
+from groups.site import dropped
 from groups.supervisor import Supervisor
 from groups.test_backlog import in_tenant
 from groups.test_operators import BACKLOG, WORKERS, await_group, numbers, series, start, told
@@ -25,6 +25,7 @@ from harness.backup import url
 from harness.client import Client
 from harness.ctl import Ctl
 from harness.login import bearer
+from harness.site import Site
 from harness.wire import PUBACK, PUBCOMP, PUBLISH, PUBREC, ack, opened, persistent
 from tenants.site import listeners, put
 

@@ -7,8 +7,8 @@ import pytest
 
 from cluster.sessions import await_adoption
 from groups.crew import HANGS, Crew
-from groups.site import Site
 from harness import Deadline
+from harness.site import Site
 
 pytestmark = pytest.mark.full
 

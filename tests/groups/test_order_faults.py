@@ -10,9 +10,9 @@ import yaml
 from api.routes import eventually
 from cluster.sessions import ADOPTION_SECONDS, await_adoption, namespaces
 from groups.crew import HANGS, Crew
-from groups.site import Site
 from harness.cluster import Cluster, get
 from harness.redis import store_flags
+from harness.site import Site
 
 pytestmark = pytest.mark.full
 

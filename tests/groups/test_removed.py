@@ -97,8 +97,8 @@ def test_its_backlog_outlasts_its_node(renamed, how):
         await_adoption(renamed.cluster, 2)
     else:
         renamed.nodes[2].stop()
-        more = renamed.cluster.settings["more"] | {"leave": "leave"}
-        renamed.nodes[2] = renamed.cluster.spawn(2, more=more)
+        renamed.blocks["leave"] = "leave"
+        renamed.nodes[2] = renamed.cluster.spawn(2)
         renamed.cluster.await_ready()
         await_no_subscriber(renamed.nodes)
         renamed.nodes[2].stop()

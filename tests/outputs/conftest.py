@@ -8,7 +8,7 @@ import pytest
 from auth.databases import Postgres
 from harness.kafka import Kafka
 from outputs import kinds
-from outputs.site import Site
+from outputs.site import OutputSite
 
 
 @pytest.fixture(scope="session")
@@ -51,4 +51,4 @@ def output(new_output, kind):
 @pytest.fixture
 def new_site(stack, tmp_path):
     """Starts a site: new_site(SIZE, *OUTPUTS, blocks=SETTINGS)."""
-    return lambda *arguments, directory=tmp_path, **options: stack.enter_context(Site(directory / "site", *arguments, **options))
+    return lambda *arguments, directory=tmp_path, **options: stack.enter_context(OutputSite(directory / "site", *arguments, **options))

@@ -12,11 +12,10 @@ import yaml
 from cluster.sessions import ADOPTION_SECONDS, admitted, await_adoption
 from harness import V5, Deadline
 from harness.backup import corqtt, url
-from harness.broker import SpawnedBroker
-from harness.cluster import Cluster, place_of
+from harness.cluster import place_of
 from harness.ctl import Ctl
 from harness.login import bearer
-from harness.redis import store_flags
+from harness.site import Site
 from harness.wire import PUBACK, publish, will_of
 from outputs.kinds import ROOT
 from sinks.site import operator
@@ -25,61 +24,36 @@ from tenants.site import QUOTA_EXCEEDED, door, listeners
 
 OUTPUTS = "/api/v1/outputs"
 ACCEPTED = (0, 0x10)
-STORE, WINDOW, SIZE = "fjall", 20, 2000
+WINDOW, SIZE = 20, 2000
 
 
 def payload_of(key, size=SIZE):
     return " ".join([*map(str, key), os.urandom(size // 2).hex()]).encode()
 
 
-class Nodes(Cluster):
-    """`settings_of` gives the blocks of the node at a place."""
+class OutputSite(Site):
+    """`outputs` are read at each start. A `Crowd` takes the site as its cluster."""
 
-    def __init__(self, count, settings_of, **settings):
-        self._settings_of = settings_of
-        super().__init__(count, store=STORE, **settings)
-
-    def spawn(self, place, name=None, **settings):
-        more = self._settings_of(place)
-        return super().spawn(place, name, mqtt=more.pop("mqtt", {}), more=more, **settings)
-
-
-class Site(contextlib.ExitStack):
-    """`outputs` and `blocks` are read at each start, and `program` is the binary for it. A `Crowd` takes it as its cluster."""
+    SINGLE_SHARDS, RETURN_SECONDS = 2, ADOPTION_SECONDS
 
     def __init__(self, directory, size, *outputs, blocks=None, program=None):
-        super().__init__()
-        self.directory, self.size, self.outputs, self.blocks, self.program = directory, size, list(outputs), blocks or {}, program
-        self.nodes, self.cluster = [], None
+        self.outputs = list(outputs)
         # the keys of the QoS 1 messages
         self.acknowledged, self.refused = [], []
         self._numbers, self._clients = collections.Counter(), {}
-        self.callback(self._end)
+        super().__init__(directory, size, blocks, program=program, listeners=listeners())
+        self.callback(self._close_clients)
         with contextlib.ExitStack() as failure:
             failure.callback(self.close)
-            self._found(at_once=True)
             for output in outputs:
                 output.await_collecting(self)
             failure.pop_all()
 
-    def _end(self):
+    def _close_clients(self):
         for each in self._clients.values():
             each.close()
-        self.kill()
-        # pytest shows it if the test has failed
-        print(*(node.log_tail(25) for node in self.nodes), sep="\n")
-        shutil.rmtree(self.directory, ignore_errors=True)
-        assert not any(node.panicked for node in self.nodes)
 
     # Nodes
-
-    @property
-    def places(self):
-        return range(self.size)
-
-    @property
-    def living(self):
-        return [node for node in self.nodes if node.is_running]
 
     def inside(self, _place):
         return contextlib.nullcontext()
@@ -87,41 +61,6 @@ class Site(contextlib.ExitStack):
     def settings_of(self, place):
         (directory := self.directory / str(place)).mkdir(parents=True, exist_ok=True)
         return functools.reduce(merged, (each.settings(directory) for each in self.outputs), operator().settings | self.blocks)
-
-    def store_flags(self):
-        """Of the first node."""
-        return [*store_flags(STORE, self.directory / "0/store"), "--node-name=node1"]
-
-    def _found(self, at_once):
-        if self.size == 1:
-            self.nodes = [None]
-            self.start(0)
-            return
-        self.cluster = Nodes(self.size, self.settings_of, directory=self.directory, at_once=at_once, **self._process())
-        self.nodes = self.cluster.nodes
-        self.cluster.await_votes()
-        self.cluster.await_ready()
-
-    def _process(self):
-        return {"level": "info", "shards": 2, "listeners": listeners(), "program": self.program}
-
-    def start(self, *places):
-        """Starts these nodes again, and returns when they are ready."""
-        if self.cluster:
-            self.cluster.settings["program"] = self.program
-            self.cluster.bring_back(*places)
-            self.cluster.await_ready(*places, seconds=ADOPTION_SECONDS)
-        else:
-            self.nodes[0] = SpawnedBroker(conf=yaml.safe_dump(self.settings_of(0)), arguments=self.store_flags(), **self._process())
-
-    def kill(self):
-        for node in filter(None, self.nodes):
-            node.kill()
-
-    def restart(self):
-        """Kills all nodes, and starts them again."""
-        self.kill()
-        self.start(*self.places)
 
     def reload(self):
         for place, node in enumerate(self.nodes):

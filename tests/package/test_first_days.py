@@ -10,7 +10,7 @@ import pytest
 from auth.databases import Postgres
 from docs.machines import Machines
 from docs.pages import Page
-from docs.site import MESSAGES, OPERATIONS, Site
+from docs.site import MESSAGES, OPERATIONS, Production
 from harness import DEADLINE, Deadline
 from harness.broker import ROOT
 from package.built import output, package
@@ -57,7 +57,7 @@ def start_receivers(site):
 
 
 def test_from_init_to_a_lost_node(tmp_path, program):
-    with Site(tmp_path, 3, program) as site:
+    with Production(tmp_path, 3, program) as site:
         site.build()
         site.go_to_production()
         postgres = start_receivers(site)

@@ -7,7 +7,7 @@ import pytest
 
 from auth.databases import Postgres
 from sinks.servers import Influx, Measurement, Table
-from sinks.site import Site, settings
+from sinks.site import SinkBroker, settings
 
 
 @pytest.fixture(scope="session")
@@ -37,7 +37,7 @@ def start(spawn):
     sites = []
 
     def start_site(*sinks, more=None, **options):
-        sites.append(Site(spawn(conf=settings(*sinks, **more or {}), level="info", **options)))
+        sites.append(SinkBroker(spawn(conf=settings(*sinks, **more or {}), level="info", **options)))
         return sites[-1]
 
     yield start_site

@@ -47,7 +47,7 @@ def flood(broker, messages, topic="plant/a", qos=1):
         client.expect_alive()
 
 
-class Site:
+class SinkBroker:
     def __init__(self, broker):
         self.broker, self.api = broker, bearer(broker, operator().token)
 

@@ -20,7 +20,7 @@ from harness.redis import store_flags
 from harness.transport import LOOPBACK, listener
 from harness.wire import CONNACK, PUBLISH, opened, persistent
 from sinks.servers import Table
-from sinks.site import Site, flood, operator, until
+from sinks.site import SinkBroker, flood, operator, until
 
 COLUMNS, SOURCES = "topic text, value int", {"topic": "topic", "value": "payload"}
 
@@ -127,7 +127,7 @@ def test_influxdb_gets_each_point_once_through_kills(start, measurement, tmp_pat
 def test_another_node_goes_on(table, tmp_path, fault):
     more = {"sinks": [table.sink(SOURCES)], **operator().settings}
     with running(tmp_path, store="fjall", cluster={"dead-node-timeout": "6s"}, more=more) as cluster:
-        place = int(Site(cluster.nodes[0]).await_connected()["node"][-1]) - 1
+        place = int(SinkBroker(cluster.nodes[0]).await_connected()["node"][-1]) - 1
         runner, others = cluster.nodes[place], cluster.nodes[:place] + cluster.nodes[place + 1 :]
         with Traffic(table, *others) as traffic:
             traffic.await_rows()
@@ -146,7 +146,7 @@ def test_another_node_goes_on(table, tmp_path, fault):
             if fault == "pause":
                 runner.process.send_signal(signal.SIGCONT)
                 traffic.await_rows()
-            traffic.verify(Site(others[0]), once=[("plant/qos0", number) for number in range(100)])
+            traffic.verify(SinkBroker(others[0]), once=[("plant/qos0", number) for number in range(100)])
 
 
 def test_the_queue_stays_until_every_node_has_removed_the_sink(table, tmp_path):
@@ -158,12 +158,12 @@ def test_the_queue_stays_until_every_node_has_removed_the_sink(table, tmp_path):
 
     absent = table.sink(SOURCES, port=free_ports(1)[0])
     with running(tmp_path, store="fjall", more={"sinks": [absent], **operator().settings}) as cluster:
-        site = Site(cluster.nodes[0])
+        site = SinkBroker(cluster.nodes[0])
         flood(cluster.nodes[0], [b"%d" % number for number in range(5)])
         runner = cluster.nodes[int(until(site.report, lambda report: report["queued"] == 5, "all is queued")["node"][-1]) - 1]
         # a difference shows that the nodes have compared their settings
         change(runner, sinks=[{**absent, "topics": ["plant/#", "other"]}])
-        until(lambda: str(Site(runner).api.get("/api/v1/mqtt/stat/history")["notes"]), lambda text: "differs" in text, "a note")
+        until(lambda: str(SinkBroker(runner).api.get("/api/v1/mqtt/stat/history")["notes"]), lambda text: "differs" in text, "a note")
         change(runner, sinks=[])
         runner.await_line("keeps running until the other nodes have removed it")
         for node in cluster.nodes:

@@ -4,7 +4,7 @@
 import pytest
 
 from events.leaving import leavers
-from sinks.site import LETTERS, Site, until
+from sinks.site import LETTERS, SinkBroker, until
 
 
 @pytest.mark.full
@@ -17,7 +17,7 @@ def test_another_node_sends_the_dead_letters_of_one_that_has_left(new_table, tmp
 
         # the first node is to stay, so the sink has to run on another
         cluster.nodes[0].stop()
-        site = Site(cluster.nodes[1])
+        site = SinkBroker(cluster.nodes[1])
         until(lambda: site.api.get("/api/v1/bridges"), lambda sinks: any(of["state"] == "connected" for of in sinks), "it runs")
         for value in (1, 500, 2, 600, 3):
             site.publish("plant/a", str(value))
@@ -28,7 +28,7 @@ def test_another_node_sends_the_dead_letters_of_one_that_has_left(new_table, tmp
         cluster.leave(1, 2)
         assert holders() == {"node1": 2}
         table.server.sql(f"ALTER TABLE {table.name} DROP CONSTRAINT small")
-        site = Site(cluster.nodes[0])
+        site = SinkBroker(cluster.nodes[0])
         site.await_connected()
         assert site.resend()["sent"] == 2
         assert sorted(row["value"] for row in table.rows()) == [1, 2, 3, 500, 600]

@@ -13,7 +13,7 @@ from harness.backup import url
 from harness.ctl import Ctl
 from harness.receiver import Receiver
 from sinks.servers import Version2
-from sinks.site import LETTERS, Site, flood, operator, until
+from sinks.site import LETTERS, SinkBroker, flood, operator, until
 from tenants.site import TENANTS, door, listeners
 
 SINK = "sink/readings"
@@ -62,8 +62,8 @@ def test_another_node_selects_a_tenants_letters(new_table, tmp_path):
     table = new_table("n int")
     more = {"sinks": [table.sink({"n": "payload"}, tenant="*")], **operator().settings}
     with running(tmp_path, listeners=listeners(), more=more) as cluster:
-        holder = Site(cluster.nodes[0]).await_connected()["node"]
-        site = Site(cluster.nodes[holder == "node1"])
+        holder = SinkBroker(cluster.nodes[0]).await_connected()["node"]
+        site = SinkBroker(cluster.nodes[holder == "node1"])
         for name in TENANTS[1:]:
             site.api.put(f"/api/v1/tenants/{name}", {})
         for tenant, payload in (("acme", "1.5"), ("bolt", "2.5"), ("acme", "3.5")):

@@ -7,7 +7,7 @@ from cluster.testbed import running
 from harness import V5, wire
 from harness.ports import free_ports
 from harness.redis import store_flags
-from sinks.site import Site, flood, operator, until
+from sinks.site import SinkBroker, flood, operator, until
 
 SOURCES, COUNT = {"value": "payload"}, 1000
 
@@ -61,7 +61,7 @@ def test_a_renamed_sink_writes_its_queue_when_it_returns(start, table, tmp_path,
 @pytest.mark.full
 def test_a_sink_that_three_nodes_rename_writes_its_queue_when_it_returns(table, tmp_path):
     with running(tmp_path, store="fjall", more={"sinks": [away(table)], **operator().settings}) as cluster:
-        sites = [Site(node) for node in cluster.nodes]
+        sites = [SinkBroker(node) for node in cluster.nodes]
         fill(sites[0])
         for site in sites:
             site.reload(renamed(table))
@@ -76,7 +76,7 @@ def test_a_sink_that_three_nodes_rename_writes_its_queue_when_it_returns(table, 
 @pytest.mark.full
 def test_a_will_on_any_of_three_nodes_is_written(table, tmp_path):
     with running(tmp_path, store="fjall", more={"sinks": [table.sink(SOURCES)], **operator().settings}) as cluster:
-        Site(cluster.nodes[0]).await_connected()
+        SinkBroker(cluster.nodes[0]).await_connected()
         for at, node in enumerate(cluster.nodes):
             wire.opened(node, V5, f"mortal-{at}", will=wire.will_of(V5, "plant/will", b"%d" % at))[0].reset()
         until(lambda: sorted(row["value"] for row in table.rows()), [0, 1, 2].__eq__, "each will is a row")

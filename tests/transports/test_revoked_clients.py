@@ -16,7 +16,7 @@ from harness.wire import CONNACK, Wire, connect, will_of
 NOT_AUTHORIZED = 0x87
 
 
-class Site:
+class RevokingBroker:
     """The root has issued `kept`, `lost`, and the CA `sub` with its client `below`. Two more roots have a client each."""
 
     def __init__(self, spawn, folder, stack, transport, trusted=("ca",), has_lists=True):
@@ -75,7 +75,7 @@ class Site:
 @pytest.fixture
 def site(spawn, tmp_path):
     with contextlib.ExitStack() as stack:
-        yield lambda *arguments: Site(spawn, tmp_path, stack, *arguments)
+        yield lambda *arguments: RevokingBroker(spawn, tmp_path, stack, *arguments)
 
 
 @pytest.mark.parametrize(

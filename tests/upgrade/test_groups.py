@@ -8,8 +8,8 @@ import pytest
 from cluster.sessions import ADOPTION_SECONDS
 from cluster.upgrade import await_new_level
 from groups.crew import Crew
-from groups.site import Site
 from groups.test_order_faults import GROUPS, SETTINGS, assert_in_order, key
+from harness.site import Site
 
 pytestmark = pytest.mark.full
 

@@ -17,15 +17,15 @@ from cluster.testbed import running
 from compatibility.content import BANNED
 from docs import site as production
 from groups.crew import Crew
-from groups.site import Site as GroupSite
 from harness import V5
 from harness.backup import url
 from harness.broker import binary
 from harness.ctl import Ctl
 from harness.http import Api
+from harness.site import Site
 from harness.wire import persistent
 from sinks.servers import Table
-from sinks.site import Site, operator, until
+from sinks.site import SinkBroker, operator, until
 from tenants.site import Clients, door, listeners, put
 from tenants.test_shared_quotas import burst, drain
 from tenants.test_totals import await_totals, exchange
@@ -46,7 +46,7 @@ def test_tenants_sinks_and_rebalancing_work_after_each_step(previous, tmp_path):
         cluster = stack.enter_context(running(tmp_path, store="fjall", program=previous, listeners=listeners(), more=more))
         nodes, numbers = cluster.nodes, itertools.count()
         put(nodes[0], "acme")
-        Site(nodes[0]).api.post("/api/v1/bans", {"kind": "client_id", "value": "stolen", "tenant": "acme"})
+        SinkBroker(nodes[0]).api.post("/api/v1/bans", {"kind": "client_id", "value": "stolen", "tenant": "acme"})
         sleeper, _ = admitted(door(nodes[0], "acme"), V5, "sleeper")
         sleeper.subscribe("plant/#", 2)
         leave(sleeper)
@@ -54,7 +54,7 @@ def test_tenants_sinks_and_rebalancing_work_after_each_step(previous, tmp_path):
         def publish_at_each_node():
             payloads = [b"%d" % next(numbers) for _ in nodes]
             for node, payload in zip(nodes, payloads, strict=True):
-                Site(node).await_connected()
+                SinkBroker(node).await_connected()
                 publisher, _ = admitted(door(node, "acme"), V5, "publisher", clean=True, block=None)
                 assert publisher.publish("plant/a", payload, qos=2).reason == 0
                 leave(publisher)
@@ -76,7 +76,7 @@ def test_tenants_sinks_and_rebalancing_work_after_each_step(previous, tmp_path):
 
             put(nodes[place], "acme", sessions=10 + place)
             for node in nodes:
-                assert Site(node).api.get("/api/v1/tenants/acme")["quotas"]["sessions"] == 10 + place
+                assert SinkBroker(node).api.get("/api/v1/tenants/acme")["quotas"]["sessions"] == 10 + place
                 assert attempt(door(node, "acme"), V5, "stolen")[1].reason == BANNED
             ctl.run("rebalance", "--wait")
         expected = [{"tenant": "acme", "value": number} for number in range(next(numbers))]
@@ -85,7 +85,7 @@ def test_tenants_sinks_and_rebalancing_work_after_each_step(previous, tmp_path):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="namespaces and another user need root")
 def test_a_cluster_from_init_keeps_all_users_and_takes_a_new_node(previous, tmp_path):
-    with production.Site(tmp_path, 4, previous) as site:
+    with production.Production(tmp_path, 4, previous) as site:
         site.build()
         copy = production.PRODUCTION[1]
         site.follow([production.PRODUCTION[0], copy, production.PRODUCTION[2]])
@@ -144,7 +144,7 @@ def test_quotas_and_totals_hold_beside_a_node_of_the_release(previous, tmp_path)
 
 @pytest.mark.parametrize("qos", [1, 2])
 def test_each_job_in_the_backlog_of_a_group_is_done_once(previous, tmp_path, qos):
-    with contextlib.closing(GroupSite(tmp_path, 3, program=previous)) as site, contextlib.closing(Crew(site.nodes)) as crew:
+    with contextlib.closing(Site(tmp_path, 3, program=previous)) as site, contextlib.closing(Crew(site.nodes)) as crew:
         crew.scale_to_zero(qos=qos)
         for place in (0, 1):
             crew.publish(450, qos=qos, padding=1000)
