@@ -18,7 +18,7 @@ cluster figures  | clusters.figures     | release files          | delays across
 cluster fleet    | clusters.fleet       | release-broker files patience | a million offline devices: memory, restarts, a command to all, an adoption
 cluster handover | cluster.handover     | release files          | sessions with full queues that move from node to node
 cluster history  | clusters.history     | release-broker files patience | memory and disk at rest, after many clients and topics have come and gone
-cluster keeping  | cluster.keeping      | release files          | messages lost, doubled or reordered by each fault (needs root)
+cluster keeping  | harness.faults.keeping | release files          | messages lost, doubled or reordered by each fault (needs root)
 cluster overload | clusters.overload    | release files          | a paused node, a burst, a broadcast, a stalled disk
 cluster replicas | clusters.replicas    | release files          | the cost of copies, a slow or full follower, a new copy (needs root)
 cluster sizing   | clusters.sizing      | release files          | the cost of a client and a filter, and what ten million clients need

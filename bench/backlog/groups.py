@@ -6,10 +6,10 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from groups.crew import Crew
 from harness import V5
 from harness.broker import Broker, cpu_ns
 from harness.cluster import Cluster
+from harness.traffic.crew import Crew
 from harness.wire import opened, persistent
 
 from .generator import Generator

@@ -14,11 +14,10 @@ from typing import Any
 
 import yaml
 
-from cluster.testbed import running
 from harness import V5, Deadline
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary
-from harness.cluster import Cluster, is_ready
-from harness.redis import Redis, store_flags
+from harness.cluster import Cluster, is_ready, running
+from harness.servers.redis import Redis, store_flags
 from harness.wire import opened
 
 from .generator import Generator

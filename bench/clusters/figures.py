@@ -5,9 +5,8 @@ import argparse
 import sys
 import time
 
-from cluster.testbed import await_equal_tables, client, running
 from harness import V5, Deadline, unique
-from harness.cluster import get, place_of
+from harness.cluster import await_equal_tables, client, get, place_of, running
 from harness.wire import PUBACK, SUBACK, publish, subscribe
 
 QOS = (0, 1, 2)

@@ -16,16 +16,15 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from api.routes import MQTT
-from cluster.testbed import await_equal_tables, client, running
 from clusters import devices
 from clusters.sizing import print_table
 from harness import V311, Deadline
 from harness.backup import Operator
 from harness.broker import TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
-from harness.cluster import Cluster
+from harness.cluster import Cluster, await_equal_tables, client, running
+from harness.http import MQTT
 from harness.login import bearer
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
 from harness.wire import opened
 
 STORE, FIRST_MESSAGES = "fjall", 300

@@ -8,11 +8,10 @@ import argparse
 import sys
 import time
 
-from cluster.churn import clear_retained, disk_bytes, request_and_reply, visit
-from cluster.testbed import await_equal_tables, running
 from harness.broker import resident_bytes
-from harness.cluster import Cluster
+from harness.cluster import Cluster, await_equal_tables, running
 from harness.figure import Figure, Figures
+from harness.traffic.churn import clear_retained, disk_bytes, request_and_reply, visit
 
 MIB = 1 << 20
 GROWTH_MAX = 1.1

@@ -13,12 +13,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cluster.testbed import running
 from clusters.speed import PINNED, bench, medians
 from harness.broker import TARGET, SpawnedBroker
-from harness.cluster import Cluster
-from harness.redis import store_flags
-from harness.slow_disk import slow_disk
+from harness.cluster import Cluster, running
+from harness.faults.slow_disk import slow_disk
+from harness.servers.redis import store_flags
 from harness.transport import LOOPBACK
 
 # the load of the hiccup, as a part of what this machine can do

@@ -17,17 +17,16 @@ from pathlib import Path
 from backlog.generator import Generator
 from backlog.memory import Sampler
 from backlog.scenarios import require
-from cluster.fleet import highest
-from cluster.losses import destroy, fill, replace, small_disks
-from cluster.sessions import resumed
-from cluster.testbed import running
 from clusters.speed import bench, medians
 from clusters.storm import fleet
 from harness import V5
 from harness.broker import TARGET
-from harness.cluster import Cluster, get, place_of
+from harness.cluster import Cluster, get, place_of, running
+from harness.faults.losses import destroy, fill, replace, small_disks
+from harness.faults.slow_disk import slow_disk
 from harness.figure import Figure, Figures
-from harness.slow_disk import slow_disk
+from harness.sessions import resumed
+from harness.traffic.fleet import highest
 
 MEMORY_MAX_MIB = 256
 SESSIONS = 2000

@@ -14,12 +14,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster.testbed import await_equal_tables, client, running
 from clusters.scaling import await_rest, device_filters, subscribe_devices
 from clusters.speed import DEVICES_AT_A_TIME, FILTERS_PER_DEVICE, print_line
 from harness import V311
 from harness.broker import SpawnedBroker, cpu_ns, resident_bytes
-from harness.cluster import Cluster
+from harness.cluster import Cluster, await_equal_tables, client, running
 from harness.wire import CONNACK, PING, PINGRESP, PUBACK, Wire, connect, publish, will_of
 
 GIB = 1 << 30

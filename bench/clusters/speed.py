@@ -23,14 +23,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from callgrind import add_dashboard_user, counting, instructions_of_all
-from cluster.testbed import await_equal_tables, running
 from clusters import pace
 from clusters.scaling import CrossingPair, RemotePair, await_rest, connected, retain_states, subscribe_devices
 from floors import AGREED, SETTLED, bare
 from harness import V5, unique
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
-from harness.cluster import Cluster
-from harness.redis import store_flags
+from harness.cluster import Cluster, await_equal_tables, running
+from harness.servers.redis import store_flags
 from harness.transport import LOOPBACK
 from harness.wire import SUBACK, opened, subscribe
 

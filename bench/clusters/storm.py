@@ -17,17 +17,16 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from cluster.faults import follower
-from cluster.fleet import PATIENCE_SECONDS, SMALL_FLEET, await_rest, crosses, highest, logs, serves, wave
-from cluster.mixed import upgrade, upgrade_and_grow
-from cluster.sessions import admitted, leave
-from cluster.testbed import await_equal_tables, client, running
 from harness import V5, Deadline, unique
 from harness.broker import TARGET, Broker, SpawnedBroker, cpu_ns, resident_bytes
-from harness.cluster import Cluster
+from harness.cluster import Cluster, await_equal_tables, client, running
+from harness.faults.nodes import follower
+from harness.faults.slow_disk import slow_disk
+from harness.faults.slow_network import SlowNetwork
 from harness.figure import Figure, Figures
-from harness.slow_disk import slow_disk
-from harness.slow_network import SlowNetwork
+from harness.releases.mixed import upgrade, upgrade_and_grow
+from harness.sessions import admitted, leave
+from harness.traffic.fleet import PATIENCE_SECONDS, SMALL_FLEET, await_rest, crosses, highest, logs, serves, wave
 from harness.wire import SUBACK, subscribe
 
 MIB = 1 << 20

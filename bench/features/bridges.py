@@ -10,11 +10,11 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from bridges.brokers import bridge, report, rule
-from bridges.testbed import Bed, three_nodes
-from bridges.traffic import Traffic
 from clusters.speed import bench, medians
 from harness import V5, V311, VERSION_NAMES, wire
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.testbed import Bed, three_nodes
+from harness.bridges.traffic import Traffic
 from harness.broker import Broker, resident_bytes
 from harness.transport import LOOPBACK
 

@@ -13,16 +13,16 @@ from pathlib import Path
 
 import yaml
 
-from cluster.sessions import admitted
-from cluster.testbed import running
-from delayed.schedule import DAY, ROUTE, WAITING, schedule
 from features.outputs import print_figures
 from harness import V5
 from harness.backup import Operator
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, cpu_ns, resident_bytes
+from harness.cluster import running
 from harness.figure import Figure, Figures
 from harness.login import bearer
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import admitted
+from harness.traffic.delayed import DAY, ROUTE, WAITING, schedule
 from harness.wire import PUBACK, Wire, opened, publish
 
 STORE, PAYLOAD_BYTES = "fjall", 100

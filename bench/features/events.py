@@ -16,14 +16,14 @@ from pathlib import Path
 import yaml
 
 from callgrind import counting, instructions_during
-from cluster.testbed import running
 from clusters.storm import fleet
-from events.presence import TopicConsumer, until
 from features.outputs import Output, add_flags, print_figures, queue_memory, queue_rates
 from harness import V311
 from harness.broker import SpawnedBroker, binary, cpu_ns
+from harness.cluster import running
 from harness.figure import Figure, Figures
-from harness.receiver import SECRET, Receiver
+from harness.outputs.presence import TopicConsumer, until
+from harness.servers.receiver import SECRET, Receiver
 from harness.wire import opened, publish
 
 CLIENTS, PAYLOAD_BYTES, DELAY_SECONDS, CONNECTS = 1000, 64, 0.01, 5000

@@ -19,8 +19,8 @@ from callgrind import CALLGRIND
 from features.outputs import CLIENTS, PAYLOAD_BYTES, WINDOW, Load, Output, add_flags, print_figures, queue_memory, queue_rates
 from harness import unique
 from harness.broker import SpawnedBroker, cpu_ns
-from harness.kafka import PARTITIONS, Kafka
-from kafka.bridge import Bridge, Gate, await_sent, outcome
+from harness.outputs.kafka_bridge import Bridge, Gate, await_sent, outcome
+from harness.servers.kafka import PARTITIONS, Kafka
 
 # A run ends after so many windows of all clients, or after so many seconds of load.
 WINDOWS_MAX, SECONDS = 120, 1.5

@@ -27,8 +27,8 @@ import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, outcome
 from harness import V5
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, outcome
 from harness.broker import SpawnedBroker, binary, cpu_ns
 from harness.transport import Endpoint
 from harness.wire import Wire, connect

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 import yaml
 
-from cluster.testbed import running
 from harness import V311, Deadline
 from harness.broker import DEFAULT_SHARDS, SpawnedBroker, binary, cpu_ns, resident_bytes
+from harness.cluster import running
 from harness.figure import Figure, Figures
 from harness.wire import Wire, publish
 

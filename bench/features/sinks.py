@@ -13,13 +13,14 @@ from pathlib import Path
 
 import paho.mqtt.client as paho
 
-from auth.databases import DATABASE, LOGIN, Postgres
 from harness import V311, wire
 from harness.broker import TARGET, SpawnedBroker, resident_bytes
+from harness.outputs.sinks import SinkBroker, flood, settings
 from harness.ports import free_ports
-from harness.redis import store_flags
-from sinks.servers import Influx, Measurement, Table
-from sinks.site import SinkBroker, flood, settings, until
+from harness.servers.databases import DATABASE, LOGIN, Postgres
+from harness.servers.redis import store_flags
+from harness.servers.sink_databases import Influx, Measurement, Table
+from harness.waiting import until
 
 COLUMNS = "time timestamptz NOT NULL, sensor text NOT NULL, celsius float8 CHECK (celsius > -273), note text"
 SOURCES = {"time": "arrived", "sensor": "topic.2", "celsius": "payload.value", "note": "payload.note"}

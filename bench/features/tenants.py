@@ -9,13 +9,13 @@ import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 
-from cluster.testbed import running
 from harness import V5
 from harness.broker import TARGET, SpawnedBroker, resident_bytes
+from harness.cluster import running
 from harness.http import Api
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.tenants import Clients, door, listeners, put
 from harness.wire import persistent
-from tenants.site import Clients, door, listeners, put
 
 IDLE_TENANTS = 10_000
 QUOTAS = {

@@ -21,12 +21,12 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster.sessions import admitted
 from harness import V5, Deadline
 from harness.broker import Broker, SpawnedBroker, resident_bytes
-from harness.redis import store_flags
+from harness.faults.disks import ext4, retained, written_bytes
+from harness.servers.redis import store_flags
+from harness.sessions import admitted
 from harness.wire import Wire, opened
-from small.disks import ext4, retained, written_bytes
 
 DEVICES, TOPICS, RATE = 100, 3000, 20
 MEMORY_BYTES, DISK_BYTES, PICTURE_BYTES = 64 << 20, 64_000_000, 1_500_000

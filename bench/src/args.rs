@@ -575,7 +575,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     "stall-file",
                     "FILE",
                     "",
-                    "exists during the stall; the broker has it as SYNC_STALL_FILE of tests/harness/slow_disk.c",
+                    "exists during the stall; the broker has it as SYNC_STALL_FILE of tests/harness/faults/slow_disk.c",
                 ),
                 flag("pause", "SECONDS", "1", "how long the disk stalls"),
                 flag(

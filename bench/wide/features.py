@@ -8,7 +8,7 @@ from typing import Any
 
 from harness.broker import Broker
 from harness.ports import free_ports
-from harness.receiver import Receiver
+from harness.servers.receiver import Receiver
 from harness.transport import LOOPBACK
 from wide.loads import publishes, receive_all, send_all
 from wide.operators import commands

@@ -4,8 +4,8 @@
 import functools
 from collections.abc import Iterator
 
-from api.routes import MQTT
 from harness import V311
+from harness.http import MQTT
 from harness.wire import PUBLISH, SUBACK, UNSUBACK, subscribe, unsubscribe
 from wide.loads import publishes, send_all
 from wide.rig import Rig, cpu_seconds

@@ -4,19 +4,8 @@
 import contextlib
 import json
 
-from harness import Deadline
-from harness.http import part
-
-MQTT = "/api/v1/mqtt"
-CLUSTER = "/api/v1/cluster"
-
-
-def eventually(read, holds, what):
-    """The first value of `read()` of which `holds` is true."""
-    deadline = Deadline(what)
-    while not holds(value := read()):
-        deadline.pause()
-    return value
+from harness.http import MQTT, part
+from harness.waiting import until
 
 
 def publish(api, topic, payload, **fields):
@@ -48,6 +37,6 @@ def events(api, topic_filter):
             return response.status == 503 and b"cut off from its cluster" in response.read()
 
         # On a loaded machine a node may be without a lease for a moment.
-        response = eventually(subscribe, lambda response: not lacks_lease(response), "the node has a lease")
+        response = until(subscribe, lambda response: not lacks_lease(response), "the node has a lease")
         assert (response.status, response.headers["Content-Type"]) == (200, "text/event-stream")
         yield read(response)

@@ -8,15 +8,16 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import yaml
 
-from api.plant import Devices, refused_subscription, settings
-from api.routes import eventually, publish
-from cluster.sessions import leave
+from api.routes import publish
 from harness import V5, unique
 from harness import wire as packets
+from harness.auth.plant import Devices, refused_subscription, settings
 from harness.backup import url
 from harness.broker import SpawnedBroker
 from harness.ctl import Ctl
 from harness.login import bearer
+from harness.sessions import leave
+from harness.waiting import until
 
 BANS, CHECK, CLIENT, USERS = "/api/v1/bans", "/api/v1/auth/check", "/api/v1/client", "/api/v1/auth/users"
 BAD_LOGIN, NOT_AUTHORIZED, BANNED = 0x86, 0x87, 0x8A
@@ -207,7 +208,7 @@ def test_why_finds_the_clients_of_a_user(served, devices, user):
     assert {found["about"]["id"] for found in api.get(CLIENT, id=user)["findings"]} == {generated, second}
     assert all(f'client "{each}" is online' in ctl.run("why", user).stdout for each in (generated, second))
     leave(pump)
-    eventually(lambda: api.get(CLIENT, id=user)["clients_of_user"], lambda left: len(left) == 1, "the clean session has ended")
+    until(lambda: api.get(CLIENT, id=user)["clients_of_user"], lambda left: len(left) == 1, "the clean session has ended")
 
 
 def test_why_of_a_user_without_a_client_explains_its_last_refusal(served, devices, user):

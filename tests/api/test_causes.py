@@ -5,10 +5,10 @@ import contextlib
 
 import pytest
 
-from api.routes import eventually
-from cluster.sessions import leave
 from harness import V5, V311, wire
 from harness.http import Api
+from harness.sessions import leave
+from harness.waiting import until
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ def test_messages_that_have_expired(spawn, connect):
     leave(connect(broker, "c", **wire.persistent(V5)))
     sent = Api(broker).get("/api/v1/mqtt/stat/overall")["time"]
     Api(broker).post("/api/v1/mqtt/message", {"topic_name": "t", "qos": 1, "properties": {"message_expiry": 1}})
-    eventually(lambda: Api(broker).get("/api/v1/mqtt/stat/overall")["time"], lambda now: now > sent + 2, "it has expired")
+    until(lambda: Api(broker).get("/api/v1/mqtt/stat/overall")["time"], lambda now: now > sent + 2, "it has expired")
     connect(broker, "c", **wire.persistent(V5))
     found = causes(broker, "c")
     assert (list(found), "Message Expiry Interval" in found["dropped"]) == (["dropped"], True)

@@ -5,38 +5,39 @@ import json
 
 import pytest
 
-from api.routes import CLUSTER, MQTT, events, eventually
-from cluster.sessions import admitted, sleeper
-from cluster.testbed import running
+from api.routes import events
 from harness import V5, unique
 from harness import wire as packets
-from harness.http import Api
+from harness.cluster import running
+from harness.http import CLUSTER, MQTT, Api
+from harness.sessions import admitted, sleeper
+from harness.waiting import until
 
 NAMES = ["node1", "node2", "node3"]
 
 
 def settled(api, method, path, body=None, **query):
     """The first answer that is no 503: on a loaded machine a node may be without a lease for a moment."""
-    return eventually(lambda: api.request(method, path, body, **query), lambda answer: answer.status != 503, f"{path} answers")
+    return until(lambda: api.request(method, path, body, **query), lambda answer: answer.status != 503, f"{path} answers")
 
 
 def complete(api, path, **query):
     """The first envelope in which every node has answered."""
-    return eventually(lambda: api.get(path, **query), lambda items: not any(item["err"] for item in items), f"all answer {path}")
+    return until(lambda: api.get(path, **query), lambda items: not any(item["err"] for item in items), f"all answer {path}")
 
 
 def await_member(api, name, **fields):
     def member():
         return next((each for each in api.get("/cluster/ms") if each["name"] == name), {})
 
-    return eventually(member, lambda found: fields.items() <= found.items(), f"{name} has {fields}")
+    return until(member, lambda found: fields.items() <= found.items(), f"{name} has {fields}")
 
 
 def await_links(api):
     def states():
         return [link["state"] for node in api.get(f"{CLUSTER}/links") for link in node["links"]]
 
-    eventually(states, lambda found: found == ["up"] * 6, "all links are up")
+    until(states, lambda found: found == ["up"] * 6, "all links are up")
 
 
 @pytest.fixture(scope="module")
@@ -84,9 +85,9 @@ def test_a_message_is_answered_when_another_node_has_it_and_a_session_can_be_end
     assert first.get(f"{MQTT}/subscriptions/page", search=topic)["total"] == 0
     assert [each["subscriber_count"] for each in complete(first, f"{CLUSTER}/topics", root=topic)] == [0, 0, 1]
     settled(first, "POST", f"{MQTT}/message", {"topic_name": topic, "qos": 1}).expect(200)
-    eventually(lambda: third.get(f"{MQTT}/clients/{name}")["queue"], lambda queue: queue == 1, "it is queued")
+    until(lambda: third.get(f"{MQTT}/clients/{name}")["queue"], lambda queue: queue == 1, "it is queued")
     path = f"{CLUSTER}/clients/{name}/session"
-    ended = eventually(lambda: first.request("DELETE", path), lambda answer: answer.status not in (409, 503), "it ends")
+    ended = until(lambda: first.request("DELETE", path), lambda answer: answer.status not in (409, 503), "it ends")
     assert ended.expect(200) == {"id": name}
     settled(first, "DELETE", path).expect(404)
     client, connack = admitted(cluster.nodes[1], V5, name)
@@ -99,7 +100,7 @@ def test_a_retained_message_is_listed_once_and_removed_everywhere(cluster, first
 
     def await_total(total):
         for api in apis:
-            eventually(lambda api=api: api.get(f"{MQTT}/retained", search=topic)["total"], total.__eq__, f"{total} are retained")
+            until(lambda api=api: api.get(f"{MQTT}/retained", search=topic)["total"], total.__eq__, f"{total} are retained")
 
     settled(apis[1], "POST", f"{MQTT}/message", {"topic_name": topic, "payload": "x", "retain": True, "qos": 1}).expect(200)
     await_total(1)
@@ -170,8 +171,8 @@ def test_a_node_leaves_with_its_sessions_when_another_node_is_asked(tmp_path):
         settled(first, "DELETE", "/api/v1/node/node3").expect(409)
         assert settled(first, "DELETE", "/api/v1/node/node3", leave="true").expect(200) == "node3"
         assert cluster.nodes[2].wait() == 0
-        eventually(lambda: len(first.get("/cluster/ms")), lambda count: count == 2, "node3 is no member")
-        eventually(lambda: [each["id"] for each in first.get(f"{CLUSTER}/clients")], [name].__eq__, "its session has moved")
+        until(lambda: len(first.get("/cluster/ms")), lambda count: count == 2, "node3 is no member")
+        until(lambda: [each["id"] for each in first.get(f"{CLUSTER}/clients")], [name].__eq__, "its session has moved")
         assert settled(first, "DELETE", f"{CLUSTER}/peers/node2").expect(200) == "node2"
         assert cluster.nodes[1].wait() == 0
 
@@ -187,5 +188,5 @@ def test_a_killed_node_is_named_and_not_called_alive(tmp_path):
             assert "node3" in first.request("GET", f"{CLUSTER}/{listing}").headers["X-Missing-Nodes"].split(",")
         for listing in ("subscriptions", "links", "topics"):
             assert first.get(f"{CLUSTER}/{listing}")[2]["err"]
-        eventually(lambda: first.get(f"{CLUSTER}/stat/history")[2]["err"], lambda why: "start that node" in why, "a next step")
+        until(lambda: first.get(f"{CLUSTER}/stat/history")[2]["err"], lambda why: "start that node" in why, "a next step")
         assert "node3" in first.request("POST", f"{MQTT}/clients/unknown/disconnect").expect(503)["detail"]

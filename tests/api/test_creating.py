@@ -2,22 +2,18 @@
 """Creating is not replacing: `If-None-Match: *` and `If-Match: *` for tenants and bans. auth/test_creating.py has the users."""
 
 import types
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import yaml
 
-from api.plant import settings
-from cluster.testbed import running
 from harness import unique
+from harness.auth.plant import settings
 from harness.backup import url
 from harness.broker import SpawnedBroker
+from harness.cluster import running
 from harness.ctl import Ctl
 from harness.login import bearer
-
-CREATE, CHANGE = {"If-None-Match": "*"}, {"If-Match": "*"}
-BANS, TENANTS, USERS = "/api/v1/bans", "/api/v1/tenants", "/api/v1/auth/users"
-RIVALS = 9
+from harness.preconditions import BANS, CHANGE, CREATE, TENANTS, USERS, winner
 
 
 @pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.full)], ids=["one-node", "three-nodes"])
@@ -38,18 +34,6 @@ def site(request, tmp_path_factory):
     with running(directory, store="memory", more=blocks) as cluster:
         cluster.await_ready()
         yield of(cluster.nodes)
-
-
-def winner(apis, method, path, body_of):
-    """Several callers create one thing at once, through all nodes. Returns the number of the only one who succeeds."""
-
-    def create(number):
-        return apis[number % len(apis)].request(method, path, body_of(number), CREATE).status
-
-    with ThreadPoolExecutor(RIVALS) as pool:
-        statuses = list(pool.map(create, range(RIVALS)))
-    assert sorted(statuses) == [200] + [412] * (RIVALS - 1)
-    return statuses.index(200)
 
 
 def bans_of(api, value):

@@ -15,15 +15,15 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cluster.sessions import admitted, leave, sleeper
 from harness import DEADLINE, V5, Deadline
 from harness.backup import Operator, url
 from harness.broker import ROOT, SpawnedBroker
 from harness.ctl import Ctl
 from harness.login import PASSWORD, dashboard_command
 from harness.ports import free_ports
-from harness.receiver import Receiver
-from harness.redis import store_flags
+from harness.servers.receiver import Receiver
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, leave, sleeper
 from harness.transport import LOOPBACK
 from harness.wire import CONNACK, Wire, connect, opened
 

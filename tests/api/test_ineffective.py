@@ -7,12 +7,12 @@ import subprocess
 import pytest
 import yaml
 
-from api.routes import eventually
 from harness import wire
 from harness.broker import binary
 from harness.http import Api
 from harness.ports import free_ports
-from sinks.servers import Version2
+from harness.servers.sink_databases import Version2
+from harness.waiting import until
 
 
 @pytest.fixture
@@ -137,17 +137,17 @@ def test_a_sink_that_has_skipped_every_message_gets_a_note_until_it_writes_one(s
         with contextlib.closing(wire.opened(broker)[0]) as device:
             for _ in range(2):
                 device.publish("plant/1", b'{"value":21.5}', qos=1)
-            (text,) = eventually(lambda: notes(broker, "; skipped messages: 2"), len, "both are counted")
+            (text,) = until(lambda: notes(broker, "; skipped messages: 2"), len, "both are counted")
             assert "corqtt ctl sinks try readings" in text
             device.publish("plant/1", b'{"Value":21.5}', qos=1)
-            eventually(lambda: notes(broker, "the sink"), lambda texts: not texts, "a written message ends the note")
+            until(lambda: notes(broker, "the sink"), lambda texts: not texts, "a written message ends the note")
 
 
 def test_a_failing_sink_webhook_and_bridge_say_how_much_waits(spawn, nowhere):
     conf = settings(nowhere, None, "plant/#")
     conf["mqtt"]["bridges"][0]["topics"][0]["qos"] = 1
     broker = spawn(conf=yaml.safe_dump(conf))
-    eventually(lambda: problems(broker, "; waiting messages: 0"), lambda texts: len(texts) == 2, "the sink and the bridge fail")
+    until(lambda: problems(broker, "; waiting messages: 0"), lambda texts: len(texts) == 2, "the sink and the bridge fail")
     with contextlib.closing(wire.opened(broker)[0]) as device:
         for _ in range(3):
             device.publish("plant/1", b"1", qos=1)
@@ -157,7 +157,7 @@ def test_a_failing_sink_webhook_and_bridge_say_how_much_waits(spawn, nowhere):
         found = Api(broker).get("/api/v1/mqtt/stat/history")["findings"]
         return {one["subject"]: one["text"].rpartition("; waiting ")[2] for one in found if one.get("count") == 3}
 
-    eventually(counts, lambda found: found == expected, "each has counted the three messages")
+    until(counts, lambda found: found == expected, "each has counted the three messages")
 
 
 def test_a_filter_that_misses_the_published_topics_by_a_typing_error_gets_a_note(spawn, nowhere):
@@ -165,18 +165,18 @@ def test_a_filter_that_misses_the_published_topics_by_a_typing_error_gets_a_note
     assert notes(broker, "Plant/#") == []
     with contextlib.closing(wire.opened(broker)[0]) as device:
         device.publish("plant/1", qos=1)
-        found = eventually(lambda: notes(broker, "Plant/#"), len, "the filters have notes")
+        found = until(lambda: notes(broker, "Plant/#"), len, "the filters have notes")
         assert ['clients publish to "plant/1"' in text for text in found] == [True] * 3
         device.publish("Plant/1", qos=1)
-        eventually(lambda: notes(broker, "Plant/#"), lambda texts: not texts, "a match ends the notes")
+        until(lambda: notes(broker, "Plant/#"), lambda texts: not texts, "a match ends the notes")
 
 
 def test_a_kafka_bridge_that_fails_is_named_with_its_address_and_cause(spawn, nowhere, tmp_path):
     kafka = {"kafka-options": {"brokers": [nowhere], "topic": "all"}, "buffer": {"path": str(tmp_path / "buffer")}}
     (tmp_path / "kafka.yml").write_text(yaml.safe_dump(kafka))
     broker = spawn(conf=yaml.safe_dump({"bridge-way": 1, "bridge-path": str(tmp_path / "kafka.yml")}))
-    (text,) = eventually(lambda: problems(broker, f"cannot reach Kafka at {nowhere}"), len, "the first attempt has failed")
+    (text,) = until(lambda: problems(broker, f"cannot reach Kafka at {nowhere}"), len, "the first attempt has failed")
     assert "refused" in text
 
     (tmp_path / "kafka.yml").write_text(yaml.safe_dump(kafka | {"keep-order": False}))
-    eventually(lambda: notes(broker, "the file of the Kafka bridge has changed"), len, "the change is noticed")
+    until(lambda: notes(broker, "the file of the Kafka bridge has changed"), len, "the change is noticed")

@@ -14,15 +14,15 @@ import jwt
 import pytest
 import yaml
 
-from api.routes import eventually
-from crash.power import Power
 from harness import DEADLINE
 from harness.broker import SpawnedBroker, binary
 from harness.certificates import Authority
 from harness.cluster import Cluster
+from harness.faults.power import Power
 from harness.http import Api
 from harness.login import PASSWORD, bearer, dashboard_command, first_login, initial_password_file, log_in, try_login
 from harness.transport import listener
+from harness.waiting import until
 
 ROLES = ("admin", "viewer", "metrics")
 KEY = b"0123456789abcdef0123456789abcdef\n"
@@ -230,7 +230,7 @@ def test_the_initial_password_outlives_a_first_start_that_wrote_no_state(tmp_pat
         path = initial_password_file(broker)
     (state := path.with_name("state.json")).unlink()
     with running({}, arguments=flags) as broker:
-        eventually(state.exists, bool, "the state is written")
+        until(state.exists, bool, "the state is written")
         assert log_in(broker, "admin", path.read_text().strip()).get(SESSION)["must_change"]
 
 

@@ -8,11 +8,12 @@ from datetime import datetime
 
 import pytest
 
-from api.routes import CLUSTER, MQTT, events, eventually, publish
+from api.routes import events, publish
 from harness import V5, V311, unique
 from harness import wire as packets
-from harness.http import Api, part
-from harness.redis import store_flags
+from harness.http import CLUSTER, MQTT, Api, part
+from harness.servers.redis import store_flags
+from harness.waiting import until
 
 
 def test_a_client_has_comqtts_fields(api, wire):
@@ -69,7 +70,7 @@ def test_a_disconnected_session_shows_its_queue_drops_and_reason(api, wire):
     assert client.expect(packets.DISCONNECT).reason == 0x98
     publish(api, name, "kept", qos=1)
     publish(api, name, "dropped")
-    found = eventually(lambda: api.get(f"{MQTT}/clients/{name}"), lambda found: found["dropped"], "the drop is counted")
+    found = until(lambda: api.get(f"{MQTT}/clients/{name}"), lambda found: found["dropped"], "the drop is counted")
     assert (found["online"], found["queue"], found["dropped"]) == (False, 1, 1)
     assert "operator" in found["last_disconnect"]["reason"]
     assert [each["id"] for each in api.get(f"{MQTT}/disconnects", search=name)] == [name]
@@ -85,7 +86,7 @@ def test_a_ban_disconnects_and_refuses_until_it_is_lifted(api, wire):
     assert name in api.get(f"{MQTT}/blacklist")
     again.send(packets.connect(V5, name))
     assert again.expect(packets.CONNACK).reason == 0x8A
-    eventually(lambda: api.get(f"{MQTT}/disconnects", search=name), lambda found: len(found) == 2, "the refusal is listed")
+    until(lambda: api.get(f"{MQTT}/disconnects", search=name), lambda found: len(found) == 2, "the refusal is listed")
     assert [api.delete(f"{MQTT}/blacklist/{name}") for _ in range(2)] == [name, name]
     assert name not in api.get(f"{MQTT}/blacklist")
     wire(V5).connect(name)
@@ -126,7 +127,7 @@ def test_listings_of_many_steps_are_whole(spawn):
     for first in range(0, count, 100):
         client.send(packets.subscribe(V5, client.pid(), *((f"{name}/+", 0) for name in names[first : first + 100])))
         client.expect(packets.SUBACK)
-    eventually(lambda: api.get(f"{MQTT}/retained")["total"], lambda total: total == count, "all are retained")
+    until(lambda: api.get(f"{MQTT}/retained")["total"], lambda total: total == count, "all are retained")
     assert [each["topic"] for each in api.get(f"{MQTT}/retained", page=60, page_size=100)["items"]] == names[-100:]
     assert api.get(f"{MQTT}/retained", search="/059")["total"] == 100
     assert sorted(each["filter"] for each in api.get(f"{MQTT}/subscriptions")) == [f"{name}/+" for name in names]
@@ -231,7 +232,7 @@ def test_a_live_subscription_sees_messages_and_ends_with_its_caller(api, mqtt5):
         mqtt5.connect().publish(mqtt5.topic("a"), b"line\n\ndata: x", qos=1)
         name, data = next(stream)
         assert (name, data["topic"], data["payload"], data["qos"]) == ("message", mqtt5.topic("a"), "line\n\ndata: x", 1)
-    eventually(lambda: api.get(f"{MQTT}/subscriptions/page", search=mqtt5.prefix), lambda page: not page["total"], "it has ended")
+    until(lambda: api.get(f"{MQTT}/subscriptions/page", search=mqtt5.prefix), lambda page: not page["total"], "it has ended")
     for bad in ("", "a/#/b", "$share/g/a"):
         api.request("GET", f"{MQTT}/subscribe", filter=bad).expect(400)
 

@@ -7,7 +7,7 @@ import sys
 import openapi_spec_validator
 import pytest
 
-from cluster.testbed import running
+from harness.cluster import running
 from harness.http import Api
 
 # A stream has no end. The others would make a node leave, or dial a generated address.

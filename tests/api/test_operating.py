@@ -6,13 +6,15 @@ import json
 
 import pytest
 
-from api.plant import SECRET, Devices, publish_numbered, refused_subscription, settings
-from api.routes import CLUSTER, MQTT, events, eventually, publish
-from cluster.sessions import leave
-from cluster.testbed import running
+from api.routes import events, publish
 from harness import V5, V311, unique
 from harness import wire as packets
+from harness.auth.plant import SECRET, Devices, publish_numbered, refused_subscription, settings
+from harness.cluster import running
+from harness.http import CLUSTER, MQTT
 from harness.login import bearer
+from harness.sessions import leave
+from harness.waiting import until
 
 CLIENT, TRACES, BANS = "/api/v1/client", "/api/v1/traces", "/api/v1/bans"
 CLEAN = {"clean": True, "block": None}
@@ -111,7 +113,7 @@ def test_the_verdict_follows_the_acknowledgements(admin, nodes, devices, topic):
     publish(admin, topic, "on", qos=1)
     message = client.expect_message(acknowledge=False)
     assert verdict() != "ok"
-    eventually(verdict, "error".__eq__, "the client counts as stuck")
+    until(verdict, "error".__eq__, "the client counts as stuck")
     client.send(packets.ack(packets.PUBACK, message.pid))
     client.expect_alive()
     assert verdict() == "ok"
@@ -177,7 +179,7 @@ def test_traces_are_bounded_in_size_time_and_number(admin, nodes, devices, trace
     publish_numbered(devices.connect(nodes[1], unique()), topic, 100)
     *recorded, last = download(admin, small)
     assert (0 < len(recorded) < 40, last["kind"], last["full"], download(admin, other)) == (True, "gap", True, [])
-    eventually(lambda: admin.get(TRACES)[1], lambda of: not of["running"], "the trace ends")
+    until(lambda: admin.get(TRACES)[1], lambda of: not of["running"], "the trace ends")
     for _ in range(5):
         trace(client_id="x")
     admin.request("POST", TRACES, {"client_id": "x"}).expect(409)
@@ -197,7 +199,7 @@ def test_clients_are_sorted_and_filtered_and_topics_ranked(admin, nodes, devices
     devices.connect(nodes[0], f"{prefix}a")
     leave(devices.connect(nodes[1], f"{prefix}b", topic))
     flooder = devices.connect(nodes[2], f"{prefix}c")
-    eventually(flood, ("c", topic).__eq__, "the flooder and its topic come first")
+    until(flood, ("c", topic).__eq__, "the flooder and its topic come first")
     assert (listed(sort="queue"), listed(sort="bytes"), listed(sort="bytes", page=2, page_size=2)) == ("bac", "cba", "a")
     assert (listed(state="offline"), listed(state="online", node="node3")) == ("b", "c")
     assert (listed(address="127.0.0.0/8"), listed(address="10.0.0.0/8")) == ("abc", "")
@@ -238,7 +240,7 @@ def test_a_ban_of_a_user_holds_on_all_nodes_until_it_expires(admin, nodes, devic
     assert "contract ended" in admin.get(CLIENT, id=name)["findings"][0]["text"]
     assert admin.get(f"{MQTT}/blacklist") == []
     admin.post(BANS, {**ban, "seconds": 1})
-    eventually(lambda: admin.get(BANS)["total"], (0).__eq__, "the shorter ban has replaced the first, and expires")
+    until(lambda: admin.get(BANS)["total"], (0).__eq__, "the shorter ban has replaced the first, and expires")
     devices.connect(nodes[2], name, username="leaver")
 
 
@@ -259,7 +261,7 @@ def test_a_restarted_node_leaves_a_marked_gap_and_resumes_traces_and_bans(plant,
         plant[0].bring_back(2)
         assert next(stream) == ("gap", {"missing_nodes": []})
     plant[0].await_votes()
-    eventually(lambda: admin.get(TRACES)[0]["missing_nodes"], [].__eq__, "the node has the trace")
+    until(lambda: admin.get(TRACES)[0]["missing_nodes"], [].__eq__, "the node has the trace")
     assert devices.attempt(nodes[2], name)[1] == 0x8A
     first, *_, last = download(admin, path)
     assert (first["kind"], first["node"], last["detail"]) == ("gap", "node3", "broker: its client id is banned")

@@ -5,10 +5,10 @@ import os
 import subprocess
 from pathlib import Path
 
-from docs.pages import Page
 from harness import DEADLINE
 from harness.broker import ROOT, binary
 from harness.login import PASSWORD, first_login, log_in
+from harness.manual.pages import Page
 
 
 def shell(command, folder, password=PASSWORD):

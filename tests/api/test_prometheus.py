@@ -11,9 +11,9 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from docs.reference import node_with_everything
 from harness import Deadline
 from harness.broker import ROOT
+from harness.everything import node_with_everything
 from harness.login import bearer
 from harness.ports import free_ports
 

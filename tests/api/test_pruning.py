@@ -10,19 +10,19 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import yaml
 
-from api.pruning import RETAINED, SESSIONS, client_ids, confirm, prune, topics
-from api.routes import MQTT, eventually
-from bridges.brokers import bridge, rule
-from cluster.churn import PACKETS_AT_ONCE, publish_all
-from cluster.sessions import leave
 from harness import DEADLINE, V5, V311
 from harness.backup import Operator, url
+from harness.bridges.brokers import bridge, rule
 from harness.ctl import Ctl
-from harness.http import Api
+from harness.http import MQTT, Api
 from harness.login import bearer, dashboard_command
-from harness.redis import store_flags
+from harness.pruning import RETAINED, SESSIONS, client_ids, confirm, prune, topics
+from harness.servers.redis import store_flags
+from harness.sessions import leave
+from harness.tenants import TENANTS, door, listeners, put, received
+from harness.traffic.churn import PACKETS_AT_ONCE, publish_all
+from harness.waiting import until
 from harness.wire import opened, persistent, properties, will_of
-from tenants.site import TENANTS, door, listeners, put, received
 
 WITH_WILL = 0x04
 
@@ -53,7 +53,7 @@ def offline_since(api, client_id):
 
 def await_next_millisecond(api, client_id):
     """Whatever follows is later than a client's departure, also by rounded times."""
-    eventually(lambda: client_ids(api, offline_for="5ms"), lambda ids: client_id in ids, f"{client_id} has been away")
+    until(lambda: client_ids(api, offline_for="5ms"), lambda ids: client_id in ids, f"{client_id} has been away")
 
 
 def test_lists_show_since_when_a_client_is_offline_and_sort_and_filter_by_that(node, tmp_path):
@@ -79,7 +79,7 @@ def test_the_time_outlasts_a_restart(spawn, tmp_path):
     first = spawn(arguments=store)
     abandon(first, "old")
     before = offline_since(Api(first), "old")
-    eventually(lambda: client_ids(Api(first), offline_for="600ms"), bool, "the session is older than any rounding")
+    until(lambda: client_ids(Api(first), offline_for="600ms"), bool, "the session is older than any rounding")
     first.stop()
     api = Api(spawn(arguments=store))
     assert offline_since(api, "old") == before
@@ -111,7 +111,7 @@ def test_a_client_that_has_returned_since_the_preview_keeps_its_session(node):
     await_next_millisecond(api, "gone")
     preview = api.get(SESSIONS, match="*")
     as_of = datetime.fromisoformat(preview["as_of"])
-    eventually(lambda: datetime.now(UTC), lambda now: now > as_of + timedelta(milliseconds=5), "the preview is past")
+    until(lambda: datetime.now(UTC), lambda now: now > as_of + timedelta(milliseconds=5), "the preview is past")
     back, _ = opened(node, V311, "back", clean=False)
     abandon(node, "back-and-away")
     abandon(node, "new")
@@ -124,13 +124,13 @@ def test_the_session_of_a_bridge_is_left_alone(spawn, tmp_path):
     store = store_flags("redb", tmp_path / "store")
     remote = spawn()
     first = spawn(arguments=store, conf=yaml.safe_dump({"mqtt": {"bridges": [bridge(remote.port, rule("up/#"))]}}))
-    eventually(lambda: Api(first).get("/api/v1/bridges")[0]["state"], "connected".__eq__, "the bridge is connected")
+    until(lambda: Api(first).get("/api/v1/bridges")[0]["state"], "connected".__eq__, "the bridge is connected")
     remote.stop()
     # a removed bridge's session stays only with a queue
     opened(first)[0].publish("up/a", b"waits", qos=1)
     first.stop()
     api = Api(spawn(arguments=store))
-    (session,) = eventually(lambda: client_ids(api, search="$bridge:", offline_for="5ms"), bool, "the bridge's session is offline")
+    (session,) = until(lambda: client_ids(api, search="$bridge:", offline_for="5ms"), bool, "the bridge's session is offline")
     assert prune(api, SESSIONS, match="*")["deleted"] == 0
     assert client_ids(api, search="$bridge:") == [session]
 
@@ -161,7 +161,7 @@ def test_the_preview_names_the_groups_whose_backlog_goes(spawn, tmp_path):
     assert "$share/lost/jobs loses its last member, and its backlog of 3 messages unless another joins" in done.stderr
     node.await_line("has no member")
     publish_all(opened(node)[0], ["jobs"], b"job")
-    eventually(
+    until(
         lambda: {each["group"]: each["backlog"] for each in api.get("/api/v1/groups")},
         {"lost": 3, "kept": 4, "declared": 4}.__eq__,
         "only the named group takes no more",
@@ -205,7 +205,7 @@ def test_a_pruning_stays_within_its_tenant_or_outside_all(spawn):
             put(node, tenant)
         retain(door(node, tenant), "state", "$state")
         abandon(door(node, tenant), "device")
-        eventually(lambda tenant=tenant: client_ids(api, offline_for="5ms", **scopes[tenant]), bool, "the device is away")
+        until(lambda tenant=tenant: client_ids(api, offline_for="5ms", **scopes[tenant]), bool, "the device is away")
     for done, tenant in enumerate(TENANTS, 1):
         assert api.get(RETAINED, filter="#", **scopes[tenant])["examples"] == ["state"]
         assert prune(api, RETAINED, filter="#", **scopes[tenant])["deleted"] == 1
@@ -261,7 +261,7 @@ def test_a_deletion_whose_caller_hangs_up_is_logged_and_can_be_repeated(node):
     preview = api.get(RETAINED, filter="#")
     with contextlib.closing(api.connect()) as connection:
         connection.request("DELETE", f"{RETAINED}?filter=%23&as_of={preview['as_of']}")
-        eventually(lambda: api.get(RETAINED, filter="#")["count"], lambda left: left < count, "the deletion has begun")
+        until(lambda: api.get(RETAINED, filter="#")["count"], lambda left: left < count, "the deletion has begun")
     node.await_line("pruned retained messages")
     (line,) = (line for line in list(node.lines) if "pruned retained messages" in line)
     assert f"messages={count - confirm(api, RETAINED, preview, filter='#')['deleted']}" in line

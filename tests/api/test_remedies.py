@@ -4,13 +4,13 @@
 import pytest
 import yaml
 
-from api.plant import Devices, publish_numbered, settings
-from api.routes import MQTT, events, publish
-from cluster.sessions import leave
+from api.routes import events, publish
 from harness import V5
 from harness import wire as packets
-from harness.http import Api
+from harness.auth.plant import Devices, publish_numbered, settings
+from harness.http import MQTT, Api
 from harness.login import bearer
+from harness.sessions import leave
 
 QUEUE, BANS = "/api/v1/client/queue", "/api/v1/bans"
 

@@ -11,7 +11,7 @@ import pytest
 
 from harness import DEADLINE, V5, Deadline
 from harness.ports import free_ports
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
 from harness.transport import LOOPBACK, listener
 from harness.wire import Wire
 

@@ -8,15 +8,15 @@ import subprocess
 import pytest
 import yaml
 
-from api.plant import SECRET, Devices, publish_numbered, refused_subscription, settings
-from api.routes import eventually
-from cluster.sessions import leave
-from cluster.testbed import running
 from harness import DEADLINE, V5, V311
 from harness import wire as packets
+from harness.auth.plant import SECRET, Devices, publish_numbered, refused_subscription, settings
+from harness.cluster import running
 from harness.ctl import Ctl
 from harness.login import bearer, dashboard_command
+from harness.sessions import leave
 from harness.transport import listener
+from harness.waiting import until
 
 CAUSES = "/api/v1/causes"
 CLEAN = {"clean": True, "block": None}
@@ -35,14 +35,14 @@ class Operator:
         return {note["cause"]: note for note in self.api.get(CAUSES, **query)["items"]}
 
     def await_note(self, cause, count=1):
-        return eventually(self.notes, lambda notes: cause in notes and notes[cause]["count"] >= count, cause)[cause]
+        return until(self.notes, lambda notes: cause in notes and notes[cause]["count"] >= count, cause)[cause]
 
     def why(self, name):
         return " ".join(of["text"] for of in self.api.get("/api/v1/client", id=name)["findings"])
 
     def await_closed(self, refused, ended):
         names = ("corqtt_connections_refused_total", "corqtt_connections_closed_total")
-        eventually(lambda: [self.node.metric(name) for name in names], [refused, ended].__eq__, "all have ended")
+        until(lambda: [self.node.metric(name) for name in names], [refused, ended].__eq__, "all have ended")
 
 
 @pytest.fixture
@@ -166,7 +166,7 @@ def test_one_misconfigured_device_is_named_by_status_and_by_why(start, devices):
         "session-not-kept": "hopeful",
         "session-ended": "amnesiac",
     }
-    notes = eventually(operator.notes, lambda notes: notes.keys() >= planted.keys(), "all are named")
+    notes = until(operator.notes, lambda notes: notes.keys() >= planted.keys(), "all are named")
     assert {cause: [of["id"] for of in note["examples"]] for cause, note in notes.items()} == {
         cause: [name] for cause, name in planted.items()
     }
@@ -262,7 +262,7 @@ def test_a_burst_of_losses_is_a_problem_and_a_note_for_a_day(start, devices):
     assert note["text"].startswith("900 messages lost in the last day")
     assert [(of["id"], of["count"]) for of in note["examples"]] == [("archive", 900)]
     # the problem comes from the metrics, which are cached for 100 ms
-    eventually(lambda: str(operator.api.get("/api/v1/mqtt/stat/history")["problems"]), lambda text: "900 " in text, "the problem")
+    until(lambda: str(operator.api.get("/api/v1/mqtt/stat/history")["problems"]), lambda text: "900 " in text, "the problem")
     assert "900 messages dropped in the last minute" in operator.ctl.run("status", status=1).stdout
 
 
@@ -277,7 +277,7 @@ def test_abandoned_sessions_are_a_note_until_they_end(start, devices):
     assert "corqtt ctl sessions prune --offline-for 7d\n  client \"meter-" in operator.ctl.run("status").stdout
     for boot in range(200):
         operator.api.delete("/api/v1/client/session", id=f"meter-{boot}")
-    eventually(operator.notes, lambda notes: "offline-queues" not in notes, "the note ends")
+    until(operator.notes, lambda notes: "offline-queues" not in notes, "the note ends")
 
 
 @pytest.mark.full
@@ -292,7 +292,7 @@ def test_clients_that_hang_are_named(start, devices):
         with contextlib.closing(blocked):
             blocked.expect_refused(0x8D)
     for cause, name in [("keep-alive-timeout", "blocked"), ("no-acknowledgements", "silent"), ("publish-rate", "flood")]:
-        eventually(operator.notes, lambda notes, cause=cause, name=name: name in str(notes.get(cause)), cause)
+        until(operator.notes, lambda notes, cause=cause, name=name: name in str(notes.get(cause)), cause)
 
 
 def test_the_role_metrics_gets_a_status_without_names(start, devices, tmp_path):
@@ -322,7 +322,7 @@ def test_a_tenant_is_told_of_its_own_clients_only(spawn, tmp_path, devices):
     operator.api.put("/api/v1/tenants/bolt", {"quotas": {"connections": 1}})
     devices.attempt(operator.node, "bolt-second", username="bolt")
     quota = "the tenant bolt has reached its quota"
-    eventually(lambda: operator.ctl.run("status", "--tenant=bolt", status=None).stdout, lambda said: quota in said, quota)
+    until(lambda: operator.ctl.run("status", "--tenant=bolt", status=None).stdout, lambda said: quota in said, quota)
     assert quota not in operator.ctl.run("status", "--tenant=acme", status=None).stdout
     assert "there is no tenant acm;" in operator.ctl.run("status", "--tenant=acm", status=5).stderr
 

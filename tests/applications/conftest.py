@@ -5,10 +5,10 @@ import contextlib
 
 import pytest
 
-from applications.programs import Program
 from applications.sites import Single, Three
 from harness import V5
 from harness.client import World
+from harness.program import Program
 
 
 @pytest.fixture

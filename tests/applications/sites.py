@@ -9,7 +9,7 @@ from harness import V5, unique
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster, get, place_of
 from harness.ports import free_ports
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
 from harness.transport import LOOPBACK
 from harness.wire import opened
 

@@ -6,9 +6,9 @@ import os
 
 import pytest
 
-from auth.deployment import Deployment
 from auth.migration import Migration
-from auth.sources import SOURCES, UsersFile
+from harness.auth.deployment import Deployment
+from harness.auth.sources import SOURCES, UsersFile
 from harness.login import bearer, dashboard_command
 
 

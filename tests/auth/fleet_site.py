@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the tests of roles, imports and imposed client ids share."""
 
-from auth.sources import Settings
+from harness.auth.sources import Settings
 from harness.backup import url
 from harness.ctl import Ctl
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import yaml
 
-from auth.deployment import eventually
-from auth.sources import MosquittoFiles
 from harness import DEADLINE, certificates
+from harness.auth.sources import MosquittoFiles
 from harness.broker import binary
+from harness.waiting import await_fact
 
 MOSQUITTO = shutil.which("mosquitto") or "/usr/sbin/mosquitto"
 # without the suite's CORQTT_* variables, which would override the imported settings
@@ -102,7 +102,7 @@ class Migration:
             subprocess.Popen(command, cwd=cwd, env=ENVIRONMENT, stdout=output, stderr=output) as process,
         ):
             try:
-                eventually(is_ready, "the broker has started")
+                await_fact(is_ready, "the broker has started")
                 yield
                 process.terminate()
                 process.wait(DEADLINE)

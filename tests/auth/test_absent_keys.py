@@ -4,10 +4,10 @@
 import pytest
 import yaml
 
-from auth.deployment import NOT_AUTHORIZED, may_publish
-from auth.sources import BOTH
 from harness import certificates
-from inputs.process import check
+from harness.auth.deployment import NOT_AUTHORIZED, may_publish
+from harness.auth.sources import BOTH
+from harness.command_line import check
 
 MODES = {"auth-mode": 1, "acl-mode": 1}
 LOGINS, RULES = {"auth-url": "http://127.0.0.1:9/auth"}, {"acl-url": "http://127.0.0.1:9/acl"}

@@ -7,12 +7,12 @@ import json
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED
-from auth.service import Service
-from auth.sources import Settings
 from harness import V5, Deadline
-from harness.receiver import Receiver
-from harness.silent_name import NAME, silent_first
+from harness.auth.deployment import ACCEPTED
+from harness.auth.sources import Settings
+from harness.faults.silent_name import NAME, silent_first
+from harness.servers.receiver import Receiver
+from harness.servers.service import Service
 from harness.wire import Wire
 
 pytestmark = pytest.mark.full

@@ -3,9 +3,9 @@
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
-from auth.sources import BOTH, Settings, each
 from harness import unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
+from harness.auth.sources import BOTH, Settings, each
 
 NOBODY = (None, None)
 ANONYMOUS = {"allow-anonymous": True, "anonymous-acl": {"public/#": BOTH}}

@@ -7,17 +7,18 @@ import json
 import pytest
 import yaml
 
-from auth.databases import LOGIN
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, User, eventually, may_publish
-from auth.sources import BOTH, READ, SOURCES, each, peppered
-from cluster.sessions import admitted
 from harness import V5, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, User, may_publish
+from harness.auth.sources import BOTH, READ, SOURCES, each, peppered
 from harness.backup import url
 from harness.cluster import Cluster
 from harness.ctl import Ctl
 from harness.http import part
 from harness.login import bearer, dashboard_command
+from harness.servers.databases import LOGIN
+from harness.sessions import admitted
 from harness.transport import listener
+from harness.waiting import await_fact
 
 USERS = "/api/v1/auth/users"
 GRANTS = {"postgresql": f"GRANT pg_write_all_data TO {LOGIN}", "mariadb": f"GRANT INSERT, UPDATE, DELETE ON *.* TO {LOGIN}"}
@@ -60,7 +61,7 @@ def test_a_change_takes_effect_at_once(sources, open_api, name):
 
     api.request("PUT", f"{own}/acl", rule).expect(404)
     assert api.post(f"{own}/acl", rule) == rule
-    eventually(lambda: may_publish(client, "a/b"), "the new rule applies")
+    await_fact(lambda: may_publish(client, "a/b"), "the new rule applies")
     api.put(f"{own}/acl", {**rule, "access": READ})
     assert api.get(f"{own}/acl") == [{**rule, "access": READ}]
     for action, allowed in (("publish", False), ("subscribe", True)):

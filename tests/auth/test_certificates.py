@@ -8,9 +8,9 @@ from cryptography import x509
 from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import NameOID
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
-from auth.sources import BOTH, WRITE
 from harness import V5, certificates, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
+from harness.auth.sources import BOTH, WRITE
 from harness.transport import listener
 from harness.wire import CONNACK, Wire, connect
 

@@ -6,12 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from api.test_creating import CHANGE, CREATE, winner
-from auth.deployment import ACCEPTED, BAD_LOGIN
-from auth.sources import BOTH, READ, each
 from auth.test_api import GRANTS, NO_EXPIRY, USERS
 from harness import unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN
+from harness.auth.sources import BOTH, READ, each
 from harness.login import bearer, dashboard_command
+from harness.preconditions import CHANGE, CREATE, winner
 
 
 @pytest.fixture

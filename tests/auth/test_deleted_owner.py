@@ -5,11 +5,11 @@ import contextlib
 
 import pytest
 
-from auth.deployment import ACCEPTED, NOT_AUTHORIZED, UNAVAILABLE, killed
-from auth.nodes import Nodes
-from auth.sources import BOTH, each
-from cluster.sessions import attempt, leave
 from harness import V5, unique
+from harness.auth.deployment import ACCEPTED, NOT_AUTHORIZED, UNAVAILABLE, killed
+from harness.auth.nodes import Nodes
+from harness.auth.sources import BOTH, each
+from harness.sessions import attempt, leave
 from harness.wire import persistent, properties, will_of
 
 ALL = {"#": BOTH}

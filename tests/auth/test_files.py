@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, may_publish
-from auth.sources import BOTH, MosquittoFiles, Settings
 from harness import DEADLINE
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, may_publish
+from harness.auth.sources import BOTH, MosquittoFiles, Settings, passwd
 from harness.broker import ROOT, binary
 
 MOSQUITTO_ACL = """\
@@ -27,11 +27,6 @@ pattern write devices/%u/%c
 user ann
 topic write second/section
 """
-
-
-def passwd(*arguments, password=""):
-    command = [binary(), "passwd", *arguments]
-    return subprocess.run(command, check=False, input=password, capture_output=True, text=True, timeout=DEADLINE)
 
 
 @pytest.mark.parametrize(("flags", "prefix"), [((), "$argon2id$"), (("--hash=bcrypt",), "$2b$10$"), (("--hash", "scram"), "SCRAM")])

@@ -11,14 +11,15 @@ from pathlib import Path
 import pytest
 import yaml
 
-from applications.programs import Program
-from auth.deployment import eventually, killed
-from auth.nodes import USERS
-from auth.sources import RedisSource
+from harness.auth.deployment import killed
+from harness.auth.nodes import USERS
+from harness.auth.sources import RedisSource
 from harness.broker import TARGET
 from harness.login import bearer, dashboard_command
 from harness.ports import free_ports
+from harness.program import Program
 from harness.transport import LOOPBACK, listener
+from harness.waiting import await_fact
 
 pytestmark = pytest.mark.full
 
@@ -65,7 +66,7 @@ def test_a_fleet_returns_after_a_restart_and_a_change_disconnects_one_device(spa
         def outage():
             with killed(source.server):
                 yield
-                eventually(lambda: broker.metric("corqtt_auth_logins_total", result="unavailable") >= DEVICES, "logins fail")
+                await_fact(lambda: broker.metric("corqtt_auth_logins_total", result="unavailable") >= DEVICES, "logins fail")
 
         restart_and_return(outage)
 

@@ -9,12 +9,13 @@ import time
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, killed, may_publish
-from auth.service import Reply, Service
-from auth.sources import BOTH, Settings
 from harness import DEADLINE, V311, certificates, unique, websocket
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, killed, may_publish
+from harness.auth.sources import BOTH, Settings
 from harness.cluster import Cluster
+from harness.servers.service import Reply, Service
 from harness.transport import listener
+from harness.waiting import await_fact
 from harness.wire import Wire, connect, opened, publish
 
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"
@@ -116,10 +117,10 @@ def test_a_rate_limit_loses_no_acknowledged_message(open_site, service):
         return site.broker.metric("corqtt_auth_source_up") == state
 
     service.reply = lambda _: Reply(429, '{"error": "too many requests"}')
-    eventually(lambda: message_arrives_and_source_is(0), "a renewal has failed")
+    await_fact(lambda: message_arrives_and_source_is(0), "a renewal has failed")
     assert site.login(("ann", "pw")) == UNAVAILABLE
     del service.reply
-    eventually(lambda: message_arrives_and_source_is(1), "a renewal has worked")
+    await_fact(lambda: message_arrives_and_source_is(1), "a renewal has worked")
 
 
 @contextlib.contextmanager

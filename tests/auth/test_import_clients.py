@@ -12,11 +12,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from harness import DEADLINE, V5, V311, unique
 from harness.certificates import Authority, constraints, key_usage
+from harness.openssl import version_1
 from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from harness.websocket import WebSocket
 from harness.wire import Wire, connect
-from inputs.test_certificates import version_1
 
 ADDRESSES = [LOOPBACK, "127.0.0.2", "::1"]
 

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from auth.deployment import eventually
 from auth.migration import MUTUAL_TLS, TLS, Migration
-from docs.checkout import NoPrivateNetworkError, private_network
 from harness import DEADLINE, V5, unique
+from harness.manual.checkout import NoPrivateNetworkError, private_network
 from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint
+from harness.waiting import await_fact
 from harness.wire import Wire, connect
 
 DEBIAN = Path("/etc/mosquitto/mosquitto.conf")
@@ -142,7 +142,7 @@ def test_tls_and_a_bridge(migration, tmp_path):
             watcher.subscribe(f"$SYS/broker/connection/{socket.gethostname()}.hub/state")
             with broker(), client(tcp) as local:
                 assert verdicts("tls", tls) == {"ann": OF_ANN}
-                eventually(lambda: watcher.expect_message().payload == b"1", "the bridge is up")
+                await_fact(lambda: watcher.expect_message().payload == b"1", "the bridge is up")
                 local.subscribe("cmd/#", amid_traffic=True)
                 assert local.expect_message().topic == "cmd/stop"
                 local.publish("private/a")

@@ -10,19 +10,15 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, eventually, may_publish
-from auth.sources import BOTH, DENY, WRITE, Settings
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
+from harness.auth.sources import BOTH, DENY, WRITE, Settings
 from harness.broker import ExitedAtStart
 from harness.client import Will
+from harness.servers.provider import SECRET, token
 from harness.transport import listener
+from harness.waiting import await_fact
 
-SECRET = "s3cret" * 11
 MAXIMUM_CONNECT_TIME = 0xA0
-
-
-def token(key=SECRET, algorithm="HS256", headers=None, **claims):
-    claims = {"sub": "ann", "exp": int(time.time()) + 3600, **claims}
-    return jwt.encode({name: value for name, value in claims.items() if value is not None}, key, algorithm, headers)
 
 
 @pytest.fixture
@@ -141,7 +137,7 @@ def test_roles_select_rules_of_the_file_and_follow_its_changes(jwt_site):
     assert [may_publish(client, "plant/a") for client in (both, *others)] == [True, True, False, False, False]
     site.file.write_text(site.file.read_text().replace("plant/#: write", "office/#: write"))
     site.reload()
-    eventually(lambda: may_publish(both, "office/a"), "the new rule applies")
+    await_fact(lambda: may_publish(both, "office/a"), "the new rule applies")
     assert [may_publish(both, topic) for topic in ("plant/a", "own")] == [False, True]
 
 
@@ -257,7 +253,7 @@ def test_the_rules_are_in_the_token_and_outlast_a_reload(jwt_site):
 
     site.list.write_text(json.dumps({"acl": [{"filters": {"devices/+/closed": DENY}}]}))
     site.reload()
-    eventually(lambda: not may_publish(client, "devices/d1/closed"), "the list applies")
+    await_fact(lambda: not may_publish(client, "devices/d1/closed"), "the list applies")
     assert may_publish(client, "devices/d1/a")
 
 

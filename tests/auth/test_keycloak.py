@@ -10,15 +10,16 @@ import jwt
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, eventually, may_publish
 from auth.keycloak import AUDIENCE, START_SECONDS, Keycloak, claim
-from auth.sources import Settings
 from auth.test_tenants import BANNED, tenant_of
-from docs.examples import Examples
 from harness import V5, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
+from harness.auth.sources import Settings
 from harness.backup import Operator
 from harness.cluster import Cluster
 from harness.login import bearer
+from harness.manual.examples import Examples
+from harness.waiting import await_fact
 from harness.wire import CONNACK, Wire, connect
 
 pytestmark = [pytest.mark.full, pytest.mark.keycloak, pytest.mark.timeout(START_SECONDS * 2)]
@@ -127,6 +128,6 @@ def test_three_nodes_through_a_rotation_and_an_outage(keycloak, tmp_path):
         cluster.bring_back(2)
         cluster.await_ready(2)
         assert log_in(cluster.nodes[2], user) == ACCEPTED
-        eventually(lambda: cluster.nodes[2].metric("corqtt_auth_stale_key_sets") == 1, "the set counts as stale")
+        await_fact(lambda: cluster.nodes[2].metric("corqtt_auth_stale_key_sets") == 1, "the set counts as stale")
     finally:
         cluster.kill()

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from auth.deployment import BAD_LOGIN
-from auth.sources import Settings
-from docs.examples import Examples
 from harness import DEADLINE, V5, Deadline, certificates
+from harness.auth.deployment import BAD_LOGIN
+from harness.auth.sources import Settings
+from harness.manual.examples import Examples
 from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from harness.wire import SUBACK, Wire, subscribe

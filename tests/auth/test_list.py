@@ -3,8 +3,9 @@
 
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, LIST, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish
-from auth.sources import BOTH, DENY, READ, WRITE, sample
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, LIST, NOT_AUTHORIZED, UNAVAILABLE, killed, may_publish
+from harness.auth.sources import BOTH, DENY, READ, WRITE, sample
+from harness.waiting import await_fact
 
 
 def test_the_first_matching_entry_decides_a_login_before_the_source(open_site):
@@ -74,7 +75,7 @@ def test_sighup_applies_a_new_list_and_keeps_the_old_one_if_the_new_one_is_bad(o
     site.list.write_text(yaml.safe_dump({"auth": [{"client": "stolen"}], "acl": [{"filters": {"closed": DENY}}]}))
     assert "read again" in site.reload(LIST)
     assert stolen.await_closed() == NOT_AUTHORIZED
-    eventually(lambda: not may_publish(other, "closed"), "the new rule applies")
+    await_fact(lambda: not may_publish(other, "closed"), "the new rule applies")
 
     site.list.write_text("auth:\n  - {client: stolen, alow: true}\n")
     assert "list.yml:2" in site.reload(LIST)

@@ -3,12 +3,12 @@
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, eventually, may_publish
 from auth.fleet_site import ctl_of, login
-from auth.nodes import USERS
-from auth.sources import Settings
-from auth.test_files import passwd
 from auth.test_tenants import operator, tenant_site  # noqa: F401
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, may_publish
+from harness.auth.nodes import USERS
+from harness.auth.sources import Settings, passwd
+from harness.waiting import await_fact
 
 # ruff: noqa: F811
 
@@ -42,7 +42,7 @@ def test_an_unchanged_entry_follows_the_keys_beside_users(site):
     client = site.connect(login("u4"))
     assert may_publish(client, "plant/a")
     put(site, TEXT + "acl:\n  plant/a: deny\n")
-    eventually(lambda: not may_publish(client, "plant/a"), "the common rule applies")
+    await_fact(lambda: not may_publish(client, "plant/a"), "the common rule applies")
     put(site, TEXT.replace("password-hash: 0", "password-hash: 4"))
     assert site.login(login("u4")) == BAD_LOGIN
 

@@ -9,13 +9,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from auth.deployment import ACCEPTED, NOT_AUTHORIZED, eventually, may_publish
 from auth.migration import MOSQUITTO
-from auth.sources import BOTH, DENY, READ, MosquittoFiles, Settings
 from harness import DEADLINE, V5
+from harness.auth.deployment import ACCEPTED, NOT_AUTHORIZED, may_publish
+from harness.auth.sources import BOTH, DENY, READ, MosquittoFiles, Settings
 from harness.broker import ExitedAtStart
 from harness.ports import free_ports
 from harness.transport import LOOPBACK
+from harness.waiting import await_fact
 from harness.wire import CONNACK, PINGREQ, PINGRESP, PUBLISH, SUBACK, Wire, connect, disconnect, packet, subscribe, will_of
 
 ACL = """\
@@ -57,7 +58,7 @@ def mosquitto(files, directory):
 
     with subprocess.Popen([MOSQUITTO, "-c", conf], stderr=subprocess.DEVNULL) as process:
         try:
-            eventually(listens, "mosquitto listens")
+            await_fact(listens, "mosquitto listens")
             yield SimpleNamespace(endpoint=SimpleNamespace(open=lambda _: socket.create_connection((LOOPBACK, port), DEADLINE)))
         finally:
             process.kill()

@@ -6,18 +6,20 @@ import contextlib
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, eventually, may_publish
 from auth.fleet_site import ROLES, ctl_of, login, users_file
 from auth.migration import corqtt
-from auth.test_jwt import jwt_site, token  # noqa: F401
+from auth.test_jwt import jwt_site  # noqa: F401
 from auth.test_scram import exchange
 from auth.test_tenants import operator, tenant_site  # noqa: F401
-from cluster.sessions import admitted, leave
-from cluster.testbed import running
 from harness import V5, V31, V311
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
 from harness.client import Will
+from harness.cluster import running
 from harness.http import Api
+from harness.servers.provider import token
+from harness.sessions import admitted, leave
 from harness.transport import listener
+from harness.waiting import await_fact
 from harness.wire import CONNACK, PUBACK, Wire, connect, persistent, publish, will_of
 
 # ruff: noqa: F811
@@ -161,9 +163,9 @@ def test_a_session_that_is_left_behind_on_another_node_is_named_until_it_ends(tm
         assert not connack.resumed
         api = Api(third)
         named = (["firmware"], ["ann", "firmware"])
-        eventually(lambda: left_behind(api, "ann", "firmware") == named, "the third node knows that the first client has left")
+        await_fact(lambda: left_behind(api, "ann", "firmware") == named, "the third node knows that the first client has left")
         api.delete("/api/v1/client/session", id="firmware")
-        eventually(lambda: left_behind(api, "ann") == ([], []), "the note has gone")
+        await_fact(lambda: left_behind(api, "ann") == ([], []), "the note has gone")
 
 
 def test_no_will_reports_the_state_of_the_id_that_was_sent(open_site):
@@ -181,7 +183,7 @@ def test_operators_find_a_tenants_client_by_its_user_name(tenant_site, operator,
     assert may_publish(site.connect(login("ann"), "sent"), "own/ann")
     assert ctl.json("why", "ann", "--tenant=acme", status=None)["client"]["id"] == "ann"
     assert site.login(("bob", "guess"), "sent") == BAD_LOGIN
-    eventually(lambda: "wrong password" in ctl.run("why", "bob", status=None).stdout, "the refusal is under the user name")
+    await_fact(lambda: "wrong password" in ctl.run("why", "bob", status=None).stdout, "the refusal is under the user name")
 
 
 @pytest.mark.parametrize(

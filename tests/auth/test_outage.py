@@ -8,10 +8,11 @@ from threading import Event
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, killed, may_publish
-from auth.relay import Relay
-from auth.sources import BOTH, each
 from harness import V311, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, killed, may_publish
+from harness.auth.sources import BOTH, each
+from harness.servers.relay import Relay
+from harness.waiting import await_fact
 
 servers = pytest.mark.parametrize("name", each("redis", "postgresql", "mariadb", "mysql", "http"))
 
@@ -40,7 +41,7 @@ def test_a_source_that_is_back_counts_as_up_although_no_client_asks_it(open_site
     with killed(site.source.server):
         assert site.login((unique("stranger"), "guess")) == UNAVAILABLE
         assert site.broker.metric("corqtt_auth_source_up") == 0
-    eventually(lambda: site.broker.metric("corqtt_auth_source_up") == 1, "the source is probed")
+    await_fact(lambda: site.broker.metric("corqtt_auth_source_up") == 1, "the source is probed")
 
 
 @servers
@@ -51,7 +52,7 @@ def test_a_source_is_killed_under_load(open_site, sources, name, seconds):
     client = site.connect(ann)
     client.subscribe("t", qos=1)
     with logins_of_strangers(site) as reasons:
-        eventually(lambda: reasons, "the load has begun")
+        await_fact(lambda: reasons, "the load has begun")
         with killed(site.source.server):
             end = time.monotonic() + seconds
             while time.monotonic() < end or UNAVAILABLE not in reasons:
@@ -60,7 +61,7 @@ def test_a_source_is_killed_under_load(open_site, sources, name, seconds):
                 assert may_publish(client, "t") and client.receive().topic == "t"
             assert site.broker.metric("corqtt_auth_source_up") == 0
         returned = time.monotonic()
-        eventually(lambda: site.login(uncached) == ACCEPTED, "logins work again", 10)
+        await_fact(lambda: site.login(uncached) == ACCEPTED, "logins work again", 10)
         print(f"{name}: logins work {time.monotonic() - returned:.3f} s after the source's return")
     assert reasons == {BAD_LOGIN, UNAVAILABLE}
     assert site.broker.metric("corqtt_auth_source_failures_total") > 0
@@ -113,7 +114,7 @@ def test_a_source_that_hangs_is_given_up_at_the_timeout(open_site, sources):
         site.broker.await_line("auth source fails", "no answer within 1s")
     finally:
         site.source.server.resume()
-    eventually(lambda: site.login(ann) == ACCEPTED, "logins work again")
+    await_fact(lambda: site.login(ann) == ACCEPTED, "logins work again")
 
 
 def test_rules_lapse_while_the_source_stays_down_and_return_with_it(open_site, sources):
@@ -122,6 +123,6 @@ def test_rules_lapse_while_the_source_stays_down_and_return_with_it(open_site, s
     began = time.monotonic()
     client = site.connect(ann)
     with killed(site.source.server):
-        eventually(lambda: not may_publish(client, "t"), "the rules lapse")
+        await_fact(lambda: not may_publish(client, "t"), "the rules lapse")
         assert time.monotonic() - began > 1.5
-    eventually(lambda: may_publish(client, "t"), "the rules are renewed")
+    await_fact(lambda: may_publish(client, "t"), "the rules are renewed")

@@ -10,10 +10,9 @@ import subprocess
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, outcome
-from auth.sources import Settings
-from auth.test_files import passwd
 from harness import DEADLINE, V5, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, outcome
+from harness.auth.sources import Settings, passwd
 from harness.broker import binary
 from harness.wire import CONNACK, Wire, connect
 

@@ -8,13 +8,13 @@ import subprocess
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED, SOURCE
-from auth.nodes import Nodes
-from auth.test_files import passwd
-from cluster.sessions import attempt
 from harness import DEADLINE, V5, unique
+from harness.auth.deployment import ACCEPTED, SOURCE
+from harness.auth.nodes import Nodes
+from harness.auth.sources import passwd
 from harness.broker import binary
 from harness.login import PASSWORD, dashboard_command, try_login
+from harness.sessions import attempt
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="a read-only mount needs root")
 

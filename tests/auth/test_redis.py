@@ -6,12 +6,13 @@ import json
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
-from auth.sources import BOTH, DENY, RedisSource, Settings
 from harness import V5, certificates, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, may_publish
+from harness.auth.sources import BOTH, DENY, RedisSource, Settings
 from harness.ports import free_ports
-from harness.redis import Redis
+from harness.servers.redis import Redis
 from harness.transport import LOOPBACK
+from harness.waiting import await_fact
 from harness.wire import CONNACK, Wire, connect
 
 
@@ -87,14 +88,14 @@ def test_password_and_database_of_redis(open_site):
 def test_a_crowd_with_one_name_causes_one_lookup_of_each_kind(open_site, redis):
     site = open_site(redis)
     ann, metric = site.user({"#": BOTH}), site.broker.metric
-    eventually(lambda: metric("corqtt_auth_source_seconds_count") == 1, "the broker has probed its source")
+    await_fact(lambda: metric("corqtt_auth_source_seconds_count") == 1, "the broker has probed its source")
     with contextlib.ExitStack() as stack:
         crowd = [stack.enter_context(contextlib.closing(Wire(site.broker, V5))) for _ in range(50)]
         redis.server.pause()
         try:
             for wire in crowd:
                 wire.send(connect(V5, unique("c"), username=ann.name, password=ann.password.encode()))
-            eventually(lambda: metric("corqtt_auth_pending_logins") == len(crowd), "all wait")
+            await_fact(lambda: metric("corqtt_auth_pending_logins") == len(crowd), "all wait")
         finally:
             redis.server.resume()
         assert {wire.expect(CONNACK).reason for wire in crowd} == {ACCEPTED}
@@ -111,7 +112,7 @@ def test_a_new_user_and_a_new_password_work_after_the_negative_ttl(open_site, re
     assert site.login((name, "pw")) == BAD_LOGIN
     for _ in ("created", "changed"):
         user = site.user(name=name)
-        eventually(lambda user=user: site.login(user) == ACCEPTED, "the password works")
+        await_fact(lambda user=user: site.login(user) == ACCEPTED, "the password works")
 
 
 def test_sighup_empties_the_cache(open_site, redis):
@@ -121,7 +122,7 @@ def test_sighup_empties_the_cache(open_site, redis):
     site.user({"t": BOTH}, name=ann.name, password=ann.password)
     assert not may_publish(site.connect(ann), "t")
     site.reload()
-    eventually(lambda: may_publish(client, "t"), "the new rule applies")
+    await_fact(lambda: may_publish(client, "t"), "the new rule applies")
 
 
 def test_the_cache_is_bounded(open_site, redis):

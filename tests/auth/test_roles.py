@@ -7,16 +7,18 @@ import re
 import pytest
 import yaml
 
-from auth.deployment import NOT_AUTHORIZED, eventually, may_publish
 from auth.fleet_site import ROLES, ctl_of, login, users_file
-from auth.nodes import USERS
-from auth.test_files import passwd
-from auth.test_jwt import jwt_site, token  # noqa: F401
+from auth.test_jwt import jwt_site  # noqa: F401
 from auth.test_tenants import operator, tenant_site  # noqa: F401
-from cluster.sessions import leave
 from harness import V5
+from harness.auth.deployment import NOT_AUTHORIZED, may_publish
+from harness.auth.nodes import USERS
+from harness.auth.sources import passwd
 from harness.broker import ExitedAtStart
+from harness.servers.provider import token
+from harness.sessions import leave
 from harness.transport import listener
+from harness.waiting import await_fact
 from harness.wire import Wire, opened
 
 # ruff: noqa: F811
@@ -86,7 +88,7 @@ def test_a_changed_role_applies_at_once_and_a_missing_one_refuses_its_users(open
     site.file.write_text(yaml.safe_dump(site.source.settings | {"roles": {"writer": {"office": "write"}}}))
     site.reload()
     assert bob.await_closed() == NOT_AUTHORIZED
-    eventually(lambda: may_publish(ann, "office") and not may_publish(ann, "plant/a"), "the new rules apply")
+    await_fact(lambda: may_publish(ann, "office") and not may_publish(ann, "plant/a"), "the new rules apply")
     reason, line = site.cause(login("bob"))
     assert reason == NOT_AUTHORIZED and "reader" in line and "is not under roles" in line
 
@@ -106,7 +108,7 @@ def test_a_role_lifts_the_brokers_rate_and_why_names_its_own(tenant_site, operat
     settings["mqtt"]["limits"]["publish-rate"] = 6
     site.broker.conf.write_text(yaml.safe_dump(settings))
     site.reload()
-    eventually(lambda: is_slowed(site, site.connect(login("plain"))), "the broker has a rate")
+    await_fact(lambda: is_slowed(site, site.connect(login("plain"))), "the broker has a rate")
     assert [name for name in users if is_slowed(site, site.connect(login(name), name))] == ["plain", "pump"]
     assert "its role allows 5 a second" in ctl_of(site, operator, tmp_path).run("why", "pump", "--tenant=acme", status=None).stdout
 
@@ -131,7 +133,7 @@ def test_roles_are_listed_and_given_through_ctl_the_api_and_passwd(tenant_site, 
     ctl, ann = ctl_of(site, operator, tmp_path), site.connect(login("ann"))
     assert ctl.table("users", "roles")[1] == ["pump", "yes", "plant/%c/#=3"]
     ctl.run("users", "roles", "ann", "reader", "writer")
-    eventually(lambda: may_publish(ann, "plant/a"), "the role applies")
+    await_fact(lambda: may_publish(ann, "plant/a"), "the role applies")
     ctl.run("users", "add", "bob", "--role=pump", "--tenant=acme", stdin="bob\n")
     assert site.api.put(f"{USERS}/bob", {"allow": True})["roles"] == ["pump"]
     assert [user["roles"] for user in ctl.json("users")] == [["reader", "writer"], ["pump"]]
@@ -145,11 +147,11 @@ def test_roles_are_listed_and_given_through_ctl_the_api_and_passwd(tenant_site, 
     ctl.run("users", "roles", "ann", status=2)
     ctl.run("users", "roles", "bob", "writer", "--tenant=bolt", status=5)
     ctl.run("users", "roles", "ann", "--clear")
-    eventually(lambda: not may_publish(ann, "plant/a"), "the roles are gone")
+    await_fact(lambda: not may_publish(ann, "plant/a"), "the roles are gone")
     assert "there is no role" in passwd(site.file, "ann", "--keep-password", "--role=writr").stderr
     assert passwd(site.file, "ann", "--keep-password", "--role=writer").returncode == 0
     site.reload()
-    eventually(lambda: may_publish(ann, "plant/a"), "the file's role applies")
+    await_fact(lambda: may_publish(ann, "plant/a"), "the file's role applies")
 
 
 @pytest.mark.parametrize(

@@ -3,8 +3,8 @@
 
 import pytest
 
-from auth.deployment import NOT_AUTHORIZED, may_publish
-from auth.sources import BOTH, DENY, READ, each
+from harness.auth.deployment import NOT_AUTHORIZED, may_publish
+from harness.auth.sources import BOTH, DENY, READ, each
 from harness.backup import Operator
 from harness.ctl import Ctl
 from harness.login import bearer

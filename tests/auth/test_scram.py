@@ -7,9 +7,9 @@ import re
 import pytest
 from scramp import ScramClient
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED
-from auth.sources import WRITE, Settings
 from harness import V5, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED
+from harness.auth.sources import WRITE, Settings
 from harness.broker import ROOT
 from harness.wire import AUTH, CONNACK, DISCONNECT, Wire, connect, packet, properties
 

@@ -7,9 +7,9 @@ import subprocess
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, may_publish
-from auth.sources import WRITE
 from harness import DEADLINE
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, may_publish
+from harness.auth.sources import WRITE
 from harness.broker import ROOT, binary
 from harness.transport import listener
 

@@ -7,8 +7,9 @@ import json
 import pytest
 import yaml
 
-from auth.deployment import NOT_AUTHORIZED, SOURCE, eventually
-from auth.nodes import USERS, Nodes
+from harness.auth.deployment import NOT_AUTHORIZED, SOURCE
+from harness.auth.nodes import USERS, Nodes
+from harness.waiting import await_fact
 
 
 @pytest.fixture
@@ -23,7 +24,7 @@ def await_files(nodes):
     def users(place):
         return {name: user for name, user in yaml.safe_load(nodes.file(place).read_text())["users"].items() if user}
 
-    eventually(lambda: users(0) == users(1) == users(2), "all files have the same users")
+    await_fact(lambda: users(0) == users(1) == users(2), "all files have the same users")
 
 
 def test_edits_on_every_node_outlast_the_api_and_a_new_node(nodes):
@@ -149,5 +150,5 @@ def test_ten_thousand_new_users_reach_all_nodes(nodes):
     users = yaml.safe_load(nodes.first_text)["users"]
     nodes.file(0).write_text(yaml.safe_dump({"users": users | {f"device{number}": dict(users["ann"]) for number in range(10_000)}}))
     nodes.reload(0)
-    eventually(lambda: all(nodes.file(place).read_text().count("device") == 10_000 for place in (1, 2)), "all are written", 120)
+    await_fact(lambda: all(nodes.file(place).read_text().count("device") == 10_000 for place in (1, 2)), "all are written", 120)
     nodes.await_all("device9999", "first", admit=True)

@@ -6,10 +6,11 @@ import urllib.request
 
 import pytest
 
-from auth import databases
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, eventually, may_publish
-from auth.sources import BOTH, DENY, READ, WRITE, each, peppered
 from harness import DEADLINE, V5, V311, VERSION_NAMES, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
+from harness.auth.sources import BOTH, DENY, READ, WRITE, each, peppered
+from harness.servers import databases
+from harness.waiting import await_fact
 
 pytestmark = pytest.mark.parametrize("name", each())
 both_versions = pytest.mark.parametrize("version", [V311, V5], ids=VERSION_NAMES.get)
@@ -91,10 +92,10 @@ def test_a_change_reaches_a_connected_client(open_site, sources, name):
     ann = site.user({"old": WRITE})
     client = site.connect(ann)
     site.set_rules(ann, {"new": WRITE})
-    eventually(lambda: may_publish(client, "new"), "the new rule applies")
+    await_fact(lambda: may_publish(client, "new"), "the new rule applies")
     assert not may_publish(client, "old")
     changed = site.user({"new": WRITE}, name=ann.name)
-    eventually(lambda: site.login(changed) == ACCEPTED, "the new password works")
+    await_fact(lambda: site.login(changed) == ACCEPTED, "the new password works")
     assert site.login(ann) == BAD_LOGIN
     if site.source.knows_users:
         assert client.await_closed() == NOT_AUTHORIZED

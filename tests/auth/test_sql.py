@@ -3,9 +3,9 @@
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, may_publish
-from auth.sources import each
 from harness import unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, may_publish
+from harness.auth.sources import each
 
 # The types of the columns for key and password, for allow, and for access.
 POSTGRES = [("varchar(40)", "boolean", "bigint"), ("char(40)", "integer", "text")]

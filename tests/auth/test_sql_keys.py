@@ -5,9 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
-from auth.sources import BOTH, each
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, may_publish
+from harness.auth.sources import BOTH, each
 from harness.http import part
+from harness.waiting import await_fact
 
 USERS = "/api/v1/auth/users"
 UUID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
@@ -126,7 +127,7 @@ def test_a_user_deleted_during_a_lookup_leaves_no_rule_to_another_spelling(open_
     with ThreadPoolExecutor(1) as pool:
         with server.holding(f"{server.LOCK.format(users)}; DELETE FROM {users} WHERE password = 'other'"):
             connecting = pool.submit(site.connect, ("ann", ""))
-            eventually(lambda: server.sql(waiting), "the broker has read the rules, and asks whose they are")
+            await_fact(lambda: server.sql(waiting), "the broker has read the rules, and asks whose they are")
             server.sql(f"DELETE FROM {rules} WHERE topic = 'b'")
         assert [may_publish(connecting.result(), topic) for topic in ("a", "b")] == [True, False]
 
@@ -150,11 +151,11 @@ def test_postgresql_uses_the_index(open_site, sources, column, count):
         return [int(number) for number in counts.split()]
 
     # a session reports its scans when it ends
-    eventually(lambda: all(scans("seq")), "the scans that built the indexes are counted")
+    await_fact(lambda: all(scans("seq")), "the scans that built the indexes are counted")
     before = scans("seq")
     site = open_site(source, {**keys, **source.through(source.server.port, **{"max-idle-conns": 0})})
     assert may_publish(site.connect((user, "pw")), "t")
-    eventually(lambda: all(scans("idx")), "both lookups have used an index")
+    await_fact(lambda: all(scans("idx")), "both lookups have used an index")
     assert scans("seq") == before
 
 

@@ -7,11 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from auth.databases import LOGIN, PASSWORD, PgBouncer
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
-from auth.relay import Relay
-from auth.sources import BOTH, each
 from harness import unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, may_publish
+from harness.auth.sources import BOTH, each
+from harness.servers.databases import LOGIN, PASSWORD, PgBouncer
+from harness.servers.relay import Relay
+from harness.waiting import await_fact
 
 USERS = "/api/v1/auth/users"
 servers = pytest.mark.parametrize("name", each("postgresql", "mariadb", "mysql"))
@@ -67,14 +68,14 @@ def test_a_locked_table_leaves_no_query_behind(open_site, sources, name, pool_si
     source, open_max = sources(name), 4
     server = source.server
     users, keys = fleet(source, 20)
-    eventually(lambda: not server.sessions(), "the sessions of earlier tests have ended")
+    await_fact(lambda: not server.sessions(), "the sessions of earlier tests have ended")
     with contextlib.ExitStack() as stack:
         kept = min(pool_size or 0, open_max + 1)
         front = stack.enter_context(contextlib.closing(PgBouncer(server, "transaction", pool_size, kept))) if pool_size else server
         site = open_site(source, {**keys, **source.through(front.port, **{"max-open-conns": open_max}), "timeout": "2s"})
         assert site.login(("0", "pw0")) == ACCEPTED
         # If PgBouncer had to log in first, a lookup could wait so long that the broker takes its connection for dead.
-        eventually(lambda: len(server.sessions()) >= kept, "PgBouncer has opened its connections")
+        await_fact(lambda: len(server.sessions()) >= kept, "PgBouncer has opened its connections")
         with server.locked(users), ThreadPoolExecutor(32) as pool:
             logins, counts, end = [], [], time.monotonic() + seconds
             while time.monotonic() < end:
@@ -83,7 +84,7 @@ def test_a_locked_table_leaves_no_query_behind(open_site, sources, name, pool_si
                 time.sleep(0.05)
             assert {login.result() for login in logins} == {UNAVAILABLE}
             assert 0 < max(counts) <= open_max, counts
-            eventually(lambda: not any(server.sessions()), "the server has ended every query")
+            await_fact(lambda: not any(server.sessions()), "the server has ended every query")
         assert site.login(("2", "pw2")) == ACCEPTED
 
 
@@ -95,7 +96,7 @@ def test_a_change_that_waits_for_a_row_is_ended_on_the_server(open_editable, sou
     site, api = open_editable(source, {**keys, "timeout": "2s"})
     with source.server.holding(f"BEGIN; UPDATE {users} SET allow = 1"):
         api.request("DELETE", f"{USERS}/0").expect(503)
-        eventually(lambda: not any(source.server.sessions()), "the server has ended the change")
+        await_fact(lambda: not any(source.server.sessions()), "the server has ended the change")
     assert may_publish(site.connect(("0", "pw0")), "plant/a")
 
 
@@ -120,7 +121,7 @@ def test_a_new_connection_that_dies_under_its_first_lookup_costs_no_login(open_s
         dsn = {"sslmode": "disable", "max-open-conns": 1, "max-idle-conns": 0}
         site = open_site(source, {**source.through(relay.port, **dsn), "timeout": "4s"})
         ann = site.user()
-        eventually(lambda: site.broker.metric("corqtt_auth_source_seconds_count") == 1, "the broker has probed its source")
+        await_fact(lambda: site.broker.metric("corqtt_auth_source_seconds_count") == 1, "the broker has probed its source")
         relay.fatal = b"corqtt_password"
         assert (site.login(ann), relay.fatal) == (ACCEPTED, None)
 

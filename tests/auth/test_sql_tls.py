@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from auth.deployment import ACCEPTED, UNAVAILABLE
-from auth.sources import SOURCES, each
 from harness import certificates
+from harness.auth.deployment import ACCEPTED, UNAVAILABLE
+from harness.auth.sources import SOURCES, each
 from harness.broker import ExitedAtStart
 
 servers = pytest.mark.parametrize("name", each("postgresql", "mariadb", "mysql"))

@@ -5,10 +5,10 @@ import contextlib
 
 import pytest
 
-from auth.deployment import may_publish
-from auth.service import Reply
-from auth.sources import BOTH, DENY, READ, WRITE, HttpSource, each
 from harness import unique
+from harness.auth.deployment import may_publish
+from harness.auth.sources import BOTH, DENY, READ, WRITE, HttpSource, each
+from harness.servers.service import Reply
 
 
 def door_and_hall(site, user):

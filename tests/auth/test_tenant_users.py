@@ -10,16 +10,17 @@ import yaml
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, eventually, may_publish
-from auth.service import Reply, Service
-from auth.sources import BOTH, Settings, UsersFile
-from auth.test_jwt import SECRET, token
-from auth.test_tenants import operator, settings_with, tenant_of, tenant_site  # noqa: F401
+from auth.test_tenants import operator, tenant_of, tenant_site  # noqa: F401
 from harness import V5, certificates, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
+from harness.auth.sources import BOTH, Settings, UsersFile, settings_with
 from harness.backup import url
 from harness.ctl import Ctl
 from harness.login import bearer
+from harness.servers.provider import SECRET, token
+from harness.servers.service import Reply, Service
 from harness.transport import listener
+from harness.waiting import await_fact
 from harness.wire import CONNACK, Wire, connect
 
 # ruff: noqa: F811
@@ -167,13 +168,13 @@ def test_renewals_that_fail_for_one_tenant_leave_the_others_alone(tenant_site, l
         acme = [log_in(site.broker, f"acme-{number}", "x") for number in range(400)]
         bolt = [log_in(site.broker, f"bolt-{number}", "x") for number in range(10)]
         failing.add("acme")
-        eventually(lambda: acme[-1].publish("t", qos=1).reason == NOT_AUTHORIZED, "acme's rules lapse")
+        await_fact(lambda: acme[-1].publish("t", qos=1).reason == NOT_AUTHORIZED, "acme's rules lapse")
         # the lifetime of rules that are not renewed, and more
         end = time.monotonic() + 5
         while time.monotonic() < end:
             assert [wire.publish("t", qos=1).reason < 0x80 for wire in bolt] == [True] * 10
         failing.clear()
-        eventually(lambda: all(wire.publish("t", qos=1).reason < 0x80 for wire in acme), "acme's rules are renewed")
+        await_fact(lambda: all(wire.publish("t", qos=1).reason < 0x80 for wire in acme), "acme's rules are renewed")
 
 
 def test_null_is_no_tenant_and_an_empty_value_refuses(tenant_site):

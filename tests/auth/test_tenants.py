@@ -11,15 +11,16 @@ import yaml
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish, outcome
-from auth.service import Reply, Service
-from auth.sources import BOTH, Settings, UsersFile, peppered
-from auth.test_jwt import SECRET, token
 from harness import V5, certificates, unique
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, killed, may_publish, outcome
+from harness.auth.sources import BOTH, Settings, UsersFile, peppered, settings_with
 from harness.backup import Operator
 from harness.broker import binary
 from harness.login import bearer
+from harness.servers.provider import SECRET, token
+from harness.servers.service import Reply, Service
 from harness.transport import listener
+from harness.waiting import await_fact
 from harness.wire import CONNACK, Wire, connect, persistent
 
 REFUSED = (BAD_LOGIN, NOT_AUTHORIZED)
@@ -174,14 +175,6 @@ def test_a_certificate(tenant_site):
         assert tenant_of(site, (None, None), opened=opened) == expected, names
 
 
-def settings_with(directory, **files):
-    """`files` has the datasource and the settings of each source."""
-    for name, (_, settings) in files.items():
-        (directory / f"{name}.yml").write_text(yaml.safe_dump(settings))
-    blocks = [{"name": name, "datasource": kind, "conf-path": str(directory / f"{name}.yml")} for name, (kind, _) in files.items()]
-    return {"auth": {"sources": blocks}}
-
-
 def test_only_an_unknown_user_goes_on_to_the_next_source(spawn, sources, tmp_path):
     (tmp_path / "secret").write_text(SECRET)
     services, redis, http = UsersFile(), sources("redis"), sources("http")
@@ -232,8 +225,8 @@ def test_the_diagnosis_of_a_device_that_moves_to_a_token(spawn, operator, tmp_pa
             wire.send(connect(V5, "pump", username="ann", password=password.encode(), **options))
             assert wire.expect(CONNACK).reason == reason
         if reason == ACCEPTED:
-            eventually(lambda: "Last disconnect" in findings(api, "pump"), "the end of the connection")
-    eventually(lambda: "auth source passwords" in findings(api, "pump"), "the owner's source")
+            await_fact(lambda: "Last disconnect" in findings(api, "pump"), "the end of the connection")
+    await_fact(lambda: "auth source passwords" in findings(api, "pump"), "the owner's source")
     assert "--end-session" in findings(api, "pump")
 
 
@@ -242,7 +235,7 @@ def test_the_diagnosis_of_a_token_that_has_expired_since(tenant_site, tmp_path):
     (tmp_path / "secret").write_text(SECRET)
     site = tenant_site(Settings("jwt", {"secret-file": str(tmp_path / "secret"), "audience": []}))
     site.connect(("ann", token(exp=int(time.time()) + 5)), "pump").await_closed()
-    eventually(lambda: "was closed: its credentials have expired" in findings(site.api, "pump"), "the finding")
+    await_fact(lambda: "was closed: its credentials have expired" in findings(site.api, "pump"), "the finding")
 
 
 def test_wrong_settings_are_named(tmp_path):

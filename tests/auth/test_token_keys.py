@@ -12,20 +12,19 @@ import pytest
 import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish, outcome
-from auth.provider import DISCOVERY, KEYS, Provider, public
-from auth.service import Reply
-from auth.sources import Settings, UsersFile
-from auth.test_jwt import SECRET, token
-from auth.test_tenants import settings_with
 from harness import DEADLINE, V5, certificates
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, killed, may_publish, outcome
+from harness.auth.sources import Settings, UsersFile, settings_with
 from harness.backup import Operator
 from harness.broker import ROOT, ExitedAtStart
 from harness.client import Will
 from harness.cluster import get
 from harness.ctl import Ctl
 from harness.login import bearer, dashboard_command
+from harness.servers.provider import DISCOVERY, KEYS, SECRET, Provider, public, token
+from harness.servers.service import Reply
 from harness.transport import listener
+from harness.waiting import await_fact
 from harness.wire import CONNACK, Wire, connect
 
 STALE = "corqtt_auth_stale_key_sets"
@@ -66,7 +65,7 @@ def silent(provider):
 
 
 def await_ready(broker):
-    eventually(lambda: get(broker, "/readyz")[0] == 200, "the node is ready")
+    await_fact(lambda: get(broker, "/readyz")[0] == 200, "the node is ready")
 
 
 def lacks_keys(broker):
@@ -112,7 +111,7 @@ def test_only_a_token_that_a_new_key_could_verify_waits_for_the_provider(open_si
     with contextlib.closing(Wire(site.broker, V5)) as forged:
         with silent(provider):
             forged.send(connect(V5, "c", username="ann", password=provider.user("other", {"kid": "first"})[1].encode()))
-            eventually(lambda: len(provider.requests) == 2, "the wrong signature causes a fetch")
+            await_fact(lambda: len(provider.requests) == 2, "the wrong signature causes a fetch")
             assert site.login(provider.user()) == ACCEPTED
             assert site.login(provider.user(exp=1)) == BAD_LOGIN
             assert site.login(provider.user("other", {"kid": "first"}, iss="https://other.example")) == BAD_LOGIN
@@ -124,7 +123,7 @@ def test_a_node_is_not_ready_until_it_has_keys(open_site, provider):
     provider.replies[KEYS] = Reply(503)
     with silent(provider):
         site = open_site(provider.source(discovery=False))
-        eventually(lambda: lacks_keys(site.broker), "the start is over, and only the keys are missing")
+        await_fact(lambda: lacks_keys(site.broker), "the start is over, and only the keys are missing")
     assert site.login(provider.user()) == UNAVAILABLE
     assert lacks_keys(site.broker)
     provider.replies.clear()
@@ -286,19 +285,19 @@ def test_a_bad_answer_is_an_outage(open_site, provider, answer):
     assert site.broker.metric(STALE) == 1
     provider.replies.clear()
     site.reload()
-    eventually(lambda: site.broker.metric(STALE) == 0, "the set is current")
+    await_fact(lambda: site.broker.metric(STALE) == 0, "the set is current")
 
 
 def test_the_last_good_set_outlasts_a_restart_and_status_says_that_it_is_stale(watched, provider, tmp_path):
     site = watched(provider.source())
     assert site.login(provider.user()) == ACCEPTED
-    eventually((tmp_path / "store/token-keys-default.json").exists, "the set is stored")
+    await_fact((tmp_path / "store/token-keys-default.json").exists, "the set is stored")
     assert "key set" not in site.status().stdout
     site.broker.stop()
     with killed(provider):
         site = watched(provider.source())
         assert site.login(provider.user()) == ACCEPTED
-        eventually(lambda: "is stale" in site.status().stdout, "status names the stale set")
+        await_fact(lambda: "is stale" in site.status().stdout, "status names the stale set")
         assert site.status().returncode == 1
         await_ready(site.broker)
         site.broker.stop()
@@ -326,7 +325,7 @@ def test_a_stored_set_of_format_1_is_read_and_ages_from_then_on(watched, provide
     file = store_fixture(provider, tmp_path, 1)
     with killed(provider):
         assert watched(provider.source()).login(provider.user()) == ACCEPTED
-        eventually(lambda: stored_age(file) < HOUR, "the set has a time")
+        await_fact(lambda: stored_age(file) < HOUR, "the set has a time")
 
 
 def test_a_restart_does_not_make_a_stored_set_younger(watched, provider, tmp_path):
@@ -334,10 +333,10 @@ def test_a_restart_does_not_make_a_stored_set_younger(watched, provider, tmp_pat
     with killed(provider):
         site = watched(provider.source())
         assert site.login(provider.user()) == ACCEPTED
-        eventually(lambda: "in 24 h its keys will admit no token" in site.status().stdout, "status says what is left")
+        await_fact(lambda: "in 24 h its keys will admit no token" in site.status().stdout, "status says what is left")
         assert site.broker.metric(STALE) == 1 and stored_age(file) >= AGE_MAX - 24 * HOUR
     site.reload()
-    eventually(lambda: stored_age(file) < HOUR, "the same set is stored with its new time")
+    await_fact(lambda: stored_age(file) < HOUR, "the same set is stored with its new time")
 
 
 def test_a_stored_set_that_is_too_old_admits_nobody(watched, provider, tmp_path):
@@ -357,7 +356,7 @@ def test_a_set_that_grows_too_old_admits_nobody_and_ends_no_connection(watched, 
     with killed(provider):
         site = watched(provider.source())
         client = site.connect(provider.user())
-        eventually(lambda: lacks_keys(site.broker), "the set is too old", DEADLINE + 20)
+        await_fact(lambda: lacks_keys(site.broker), "the set is too old", DEADLINE + 20)
         assert site.login(provider.user()) == UNAVAILABLE
         assert may_publish(client, "a")
 

@@ -3,13 +3,15 @@
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, eventually, may_publish
 from auth.fleet_site import ctl_of, users_file
-from auth.test_jwt import SECRET, jwt_site, token  # noqa: F401
+from auth.test_jwt import jwt_site  # noqa: F401
 from auth.test_tenant_users import log_in, start_sources  # noqa: F401
 from auth.test_tenants import BANNED, operator  # noqa: F401
 from harness import V311
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, may_publish
 from harness.login import bearer
+from harness.servers.provider import SECRET, token
+from harness.waiting import await_fact
 
 # ruff: noqa: F811
 
@@ -56,10 +58,10 @@ def test_operators_see_and_ban_the_claim_and_never_the_token(jwt_site, operator,
     assert api.get("/api/v1/client", id="device", tenant="acme")["client"]["username"] == "ann"
     api.post("/api/v1/bans", {"kind": "username", "value": "bob"})
     assert site.login((token(sub="bob"), None), "banned") == BANNED
-    eventually(lambda: api.get("/api/v1/client", id="banned")["disconnects"], "the refusal is recorded")
+    await_fact(lambda: api.get("/api/v1/client", id="banned")["disconnects"], "the refusal is recorded")
     assert api.get("/api/v1/client", id="banned")["disconnects"][0]["username"] == "bob"
     assert site.login((token(exp=1), None), "late") == BAD_LOGIN
-    eventually(lambda: "has expired" in ctl.run("why", "late", status=None).stdout, "why names the cause")
+    await_fact(lambda: "has expired" in ctl.run("why", "late", status=None).stdout, "why names the cause")
     shown = [
         api.request("GET", f"/api/v1/traces/{trace}/download").body,
         api.get("/api/v1/causes"),
@@ -76,7 +78,7 @@ def test_a_broken_token_as_the_user_name_is_no_wrong_password(jwt_site, open_sit
     api = bearer(site.broker, operator.token)
     for name in (f"Bearer {token()}", token()[:60]):
         assert site.login((name, None), "device") == BAD_LOGIN
-    eventually(lambda: len(api.get("/api/v1/client", id="device")["disconnects"]) == 2, "both refusals are recorded")
+    await_fact(lambda: len(api.get("/api/v1/client", id="device")["disconnects"]) == 2, "both refusals are recorded")
     assert [end["cause"] for end in api.get("/api/v1/client", id="device")["disconnects"]] == ["token-refused"] * 2
 
 

@@ -8,15 +8,16 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, eventually, may_publish
 from auth.fleet_site import ROLES, ctl_of
-from auth.nodes import USERS, Nodes
-from auth.sources import Settings
 from auth.test_scram import PASSWORD, STORED
 from auth.test_tenant_users import start_sources  # noqa: F401
 from auth.test_tenants import operator, tenant_of, tenant_site  # noqa: F401
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN, may_publish
+from harness.auth.nodes import USERS, Nodes
+from harness.auth.sources import Settings
 from harness.login import bearer
 from harness.transport import listener
+from harness.waiting import await_fact
 
 # ruff: noqa: F811
 
@@ -180,7 +181,7 @@ def test_imported_users_reach_every_node_and_later_changes_win(nodes):
             False,
             True,
         ]
-    eventually(lambda: "pump-3999" in nodes.file(3).read_text(), "the new node has written the users")
+    await_fact(lambda: "pump-3999" in nodes.file(3).read_text(), "the new node has written the users")
 
     # the role makes the name the client id on every node, so the session follows its user
     for place, sent in enumerate("abc"):

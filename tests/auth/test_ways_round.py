@@ -9,12 +9,11 @@ import urllib.request
 import pytest
 import yaml
 
-from cluster.sessions import HASTY, admitted, attempt, await_adoption, leave, resumed, unavailable
-from cluster.testbed import running
 from harness import V5, V311, Deadline, unique
 from harness.broker import SpawnedBroker
-from harness.cluster import Cluster
-from harness.redis import Redis
+from harness.cluster import Cluster, running
+from harness.servers.redis import Redis
+from harness.sessions import HASTY, admitted, attempt, await_adoption, leave, resumed, unavailable
 from harness.wire import (
     PUBCOMP,
     PUBREL,

@@ -5,16 +5,16 @@ import contextlib
 
 import pytest
 
-from auth.deployment import ACCEPTED, NOT_AUTHORIZED, eventually, killed
-from auth.nodes import USERS, Nodes
-from auth.sources import BOTH, each
 from auth.test_api import open_api  # noqa: F401
 from auth.test_deleted_owner import opened
-from auth.test_files import passwd
 from auth.test_passwords import hashing_ns, users_file
-from cluster.sessions import leave
 from harness import V5, unique
+from harness.auth.deployment import ACCEPTED, NOT_AUTHORIZED, killed
+from harness.auth.nodes import USERS, Nodes
+from harness.auth.sources import BOTH, each, passwd
 from harness.login import bearer, dashboard_command
+from harness.sessions import leave
+from harness.waiting import await_fact
 from harness.wire import properties, will_of
 
 # ruff: noqa: F811
@@ -32,7 +32,7 @@ def stack():
 def await_renewals(site, count):
     """Waits until the source has been asked so often."""
     asked = site.broker.metric("corqtt_auth_source_seconds_count")
-    eventually(lambda: site.broker.metric("corqtt_auth_source_seconds_count") >= asked + count, "the clients are renewed")
+    await_fact(lambda: site.broker.metric("corqtt_auth_source_seconds_count") >= asked + count, "the clients are renewed")
 
 
 @pytest.mark.parametrize("acl_mode", [0, 1])
@@ -72,7 +72,7 @@ def test_an_outage_ends_no_connection(sources, open_site, stack):
     site = open_site(sources("redis"), BRIEF)
     wire, _ = opened(stack, site, site.user(ALL), unique("c"))
     with killed(site.source.server):
-        eventually(lambda: site.broker.metric("corqtt_auth_source_failures_total") >= 2, "renewals fail")
+        await_fact(lambda: site.broker.metric("corqtt_auth_source_failures_total") >= 2, "renewals fail")
         wire.expect_alive()
 
 
@@ -155,7 +155,7 @@ def test_the_sessions_of_a_deleted_user_end_on_every_node(tmp_path):
         nodes.api().post(USERS, {"username": "cp5", "password": "pw", "allow": True})
         assert [resumes(place, "cp5") for place in range(2)] == [False, False]
         nodes.start_again(2)
-        eventually(lambda: not nodes.api().get("/api/v1/client", id="cp5-2")["client"], "the returned node ends the session")
+        await_fact(lambda: not nodes.api().get("/api/v1/client", id="cp5-2")["client"], "the returned node ends the session")
         assert not resumes(2, "cp5")
         assert all(resumes(place, name) for place in range(3) for name in ("cp5", "cp6"))
 

@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
-from bridges.testbed import Bed
 from harness import DEADLINE, V5, V311, VERSION_NAMES
+from harness.bridges.testbed import Bed
 from harness.transport import LOOPBACK
 
 

@@ -4,12 +4,11 @@
 import pytest
 
 from harness import unique
+from harness.bridges.brokers import report, set_bridges
 from harness.cluster import place_of
 from harness.http import Api
 from harness.site import Site
-
-from .brokers import report, set_bridges
-from .operator import await_fact
+from harness.waiting import await_fact
 
 SIZES = [1, pytest.param(3, marks=pytest.mark.full)]
 

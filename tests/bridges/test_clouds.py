@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from bridges.operator import await_fact, await_green
-from bridges.unruly import CLOSE, IGNORE, Remote
 from harness import V5, V311, certificates
+from harness.bridges.unruly import CLOSE, IGNORE, Remote
+from harness.problems import await_green
 from harness.transport import LOOPBACK
+from harness.waiting import await_fact
 from harness.wire import CONNECT, PUBLISH
 
 MANUAL = Path(__file__).parents[2] / "docs" / "bridges.md"

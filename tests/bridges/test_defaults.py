@@ -6,16 +6,16 @@ import time
 import pytest
 import yaml
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import await_fact
 from bridges.sites import SIZES, BridgeSite
 from bridges.test_remotes import retained
-from bridges.testbed import until
 from harness import V5, wire
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.testbed import until
 from harness.broker import SpawnedBroker
 from harness.http import Api
 from harness.ports import free_ports
 from harness.transport import LOOPBACK, listener
+from harness.waiting import await_fact
 
 SETTLED_SECONDS = 4
 

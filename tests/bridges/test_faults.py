@@ -6,13 +6,13 @@ import signal
 
 import pytest
 
-from bridges.brokers import bridge, report, rule, set_bridges
-from bridges.testbed import cluster_with, three_nodes
-from bridges.traffic import Traffic
-from cluster.sessions import await_held, resumed, sleeper
 from harness import V5, Deadline
+from harness.bridges.brokers import bridge, report, rule, set_bridges
+from harness.bridges.testbed import cluster_with, three_nodes
+from harness.bridges.traffic import Traffic
 from harness.cluster import place_of
 from harness.http import Api
+from harness.sessions import await_held, resumed, sleeper
 
 BOTH = rule("#", "both", 2)
 PAUSES = pytest.param(signal.SIGSTOP, marks=pytest.mark.full)

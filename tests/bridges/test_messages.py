@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from bridges.brokers import bridge, report, rule
-from bridges.testbed import until
 from harness import V5, V31, V311
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.testbed import until
 
 
 def is_down(found):

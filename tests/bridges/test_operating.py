@@ -7,13 +7,13 @@ import subprocess
 import pytest
 import yaml
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import await_problem
-from bridges.testbed import until
 from harness import V5, Deadline, certificates, wire
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.testbed import until
 from harness.broker import binary
 from harness.http import Api
 from harness.ports import free_ports
+from harness.problems import await_problem
 from harness.transport import LOOPBACK
 from harness.wire import CONNACK, Wire
 

@@ -5,11 +5,11 @@ import socket
 
 import pytest
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import await_problem
-from bridges.test_wire import accept, short_packet
-from bridges.testbed import until
 from harness import V5, V311
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.packets import accept, short_packet
+from harness.bridges.testbed import until
+from harness.problems import await_problem
 from harness.wire import PUBLISH
 
 V5_LEVEL, BRIDGE_LEVEL = 5, 0x84

@@ -7,20 +7,21 @@ import time
 import pytest
 import yaml
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import LETTERS, await_fact, await_green, await_problem, findings, letters
-from bridges.testbed import three_nodes, until
-from bridges.unruly import CLOSE, IGNORE, REFUSE, Remote
 from harness import V5, V311, wire
 from harness.backup import Operator, url
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.testbed import three_nodes, until
+from harness.bridges.unruly import CLOSE, IGNORE, REFUSE, Remote
 from harness.broker import SpawnedBroker
 from harness.ctl import Ctl
 from harness.http import Api
 from harness.login import first_login, log_in
-from harness.proxy import Proxy
+from harness.outputs.kafka_bridge import publish_numbered
+from harness.outputs.sinks import flood
+from harness.problems import LETTERS, await_green, await_problem, findings, letters
+from harness.servers.proxy import Proxy
+from harness.waiting import await_fact
 from harness.wire import CONNECT, PUBLISH, SUBSCRIBE
-from kafka.bridge import publish_numbered
-from sinks.site import flood
 
 HUB = "bridge/hub"
 

@@ -3,12 +3,12 @@
 
 import pytest
 
-from bridges.brokers import bridge, rule, set_bridges
-from bridges.operator import await_fact
 from bridges.sites import SIZES, BridgeSite
-from bridges.testbed import three_nodes, until
+from harness.bridges.brokers import bridge, rule, set_bridges
+from harness.bridges.testbed import three_nodes, until
 from harness.login import first_login
 from harness.ports import free_ports
+from harness.waiting import await_fact
 
 PAYLOADS = [b"%d" % number for number in range(100)]
 

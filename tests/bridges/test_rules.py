@@ -3,11 +3,12 @@
 
 import pytest
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import LETTERS, await_fact, await_problem, letters
-from bridges.testbed import until
 from harness import V311
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.testbed import until
 from harness.login import first_login
+from harness.problems import LETTERS, await_problem, letters
+from harness.waiting import await_fact
 
 HUB = "bridge/hub"
 

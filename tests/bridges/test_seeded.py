@@ -9,14 +9,15 @@ import time
 import pytest
 import yaml
 
-from bridges.brokers import bridge, rule
-from bridges.moods import Moods
-from bridges.operator import await_fact, findings, letters
-from bridges.unruly import IGNORE, REFUSE, Remote
 from harness import V5, V311, Deadline, wire
+from harness.bridges.brokers import bridge, rule
+from harness.bridges.moods import Moods
+from harness.bridges.unruly import IGNORE, REFUSE, Remote
 from harness.broker import SpawnedBroker
 from harness.login import first_login
-from harness.receiver import Receiver
+from harness.problems import findings, letters
+from harness.servers.receiver import Receiver
+from harness.waiting import await_fact
 
 SEEDS, BATCH = 500, 25
 SECONDS, STEP_SECONDS = 7, 0.2

@@ -8,14 +8,14 @@ import pytest
 import yaml
 from cryptography import x509
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import await_problem
-from bridges.unruly import Remote
 from harness import wire
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.unruly import Remote
 from harness.broker import SpawnedBroker
 from harness.certificates import Authority
-from harness.receiver import Receiver
-from inputs.test_certificates import openssl, version_1
+from harness.openssl import openssl, version_1
+from harness.problems import await_problem
+from harness.servers.receiver import Receiver
 
 KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout server.key -subj /CN=127.0.0.1"
 

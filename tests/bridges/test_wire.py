@@ -1,33 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """The packets of a bridge, at moments that a real remote cannot be held at."""
 
-import socket
 
-from bridges.brokers import bridge, report, rule
-from harness import DEADLINE, V311, wire
+from harness import V311, wire
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.packets import accept
 from harness.http import Api
-from harness.wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, Wire
+from harness.wire import PUBCOMP, PUBLISH, PUBREC, PUBREL
 
 
 def start(bed, server, *rules):
     return bed.broker(bridges=[bridge(server.getsockname()[1], *rules, version=V311, notifications=False)])
-
-
-def short_packet(connection):
-    first, length = connection.recv(2, socket.MSG_WAITALL)
-    return first >> 4, connection.recv(length, socket.MSG_WAITALL)
-
-
-def accept(server, *, present=False, code=0, level=0x84, filters=()):
-    connection = server.accept()[0]
-    connection.settimeout(DEADLINE)
-    assert short_packet(connection)[1][6] == level
-    connection.sendall(bytes([0x20, 2, present, code]))
-    for wanted in filters:
-        kind, body = short_packet(connection)
-        assert (kind, body[2:-1]) == (wire.SUBSCRIBE, wire.utf8(wanted))
-        connection.sendall(wire.packet(wire.SUBACK, 0, body[:2] + body[-1:]))
-    return Wire(None, V311, opened=connection)
 
 
 def test_return_code_1_is_answered_without_the_bridge_bit(bed, server):

@@ -5,10 +5,9 @@ import contextlib
 
 import pytest
 
-from cluster.testbed import running
 from harness import V5
 from harness.client import World
-from harness.cluster import Cluster
+from harness.cluster import Cluster, running
 
 
 @pytest.fixture(scope="module")

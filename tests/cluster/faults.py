@@ -8,21 +8,18 @@ meanwhile. Both sides retain messages. When the fault is over the tables of all 
 
 import argparse
 import contextlib
-import os
-import signal
 import sys
 import time
 
-from cluster.testbed import await_equal_tables, running
 from harness import V5, Deadline, unique
-from harness.cluster import get, place_of
+from harness.cluster import await_equal_tables, get, running
+from harness.faults.clock import FAKETIME
+from harness.faults.nodes import PLACES, cut_off, follower, killed, leader, stopped
 from harness.namespaces import Namespaces
 from harness.wire import CONNACK, DISCONNECT, PUBACK, PUBLISH, Wire, ack, connect, publish, will_of
 
 EQUAL_SECONDS = 5
 UNAVAILABLE = 0x88
-FAKETIME = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
-PLACES = range(3)
 
 
 class Scene:
@@ -65,47 +62,6 @@ class Scene:
             found.append(message.topic.removeprefix(self.base + "/"))
             if found[-1] == end:
                 return found[:-1]
-
-
-def leader(cluster, place=0):
-    with cluster.inside(place):
-        name = get(cluster.nodes[place], "/readyz")[1]["leader"]
-    return place_of(name)
-
-
-def follower(cluster):
-    return (leader(cluster) + 1) % 3
-
-
-@contextlib.contextmanager
-def killed(cluster, place):
-    cluster.nodes[place].kill()
-    yield
-    with cluster.inside(place):
-        cluster.nodes[place] = cluster.spawn(place)
-
-
-@contextlib.contextmanager
-def stopped(cluster, place, seconds):
-    process = cluster.nodes[place].process
-    process.send_signal(signal.SIGSTOP)
-    # its other threads run on until one of them has taken the signal
-    os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-    began = time.monotonic()
-    yield
-    time.sleep(max(0, began + seconds - time.monotonic()))
-    process.send_signal(signal.SIGCONT)
-
-
-@contextlib.contextmanager
-def cut_off(cluster, place, seconds, others=None):
-    for other in PLACES if others is None else others:
-        if other != place:
-            cluster.network.cut(place, other)
-    began = time.monotonic()
-    yield
-    time.sleep(max(0, began + seconds - time.monotonic()))
-    cluster.network.heal()
 
 
 @contextlib.contextmanager

@@ -10,11 +10,11 @@ import random
 import sys
 import time
 
-from cluster.crowd import Crowd, Receiver, Sender
-from cluster.sessions import TAKEN_OVER, admitted, leave, payloads_so_far
-from cluster.tally import Tally
-from cluster.testbed import running
 from harness import V5, unique
+from harness.cluster import running
+from harness.sessions import TAKEN_OVER, admitted, leave, payloads_so_far
+from harness.traffic.crowd import Crowd, Receiver, Sender
+from harness.traffic.tally import Tally
 from harness.wire import PUBLISH, opened, properties, will_of
 
 # each session subscribes to one of the publishers; messages per second of each while sessions move

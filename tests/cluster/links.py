@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Steps that tests of a broken link share. Their clusters run in network namespaces."""
 
-from cluster.sessions import admitted, leave, payloads_so_far, resumed, sleeper
 from harness import V5, Deadline, unique
-from harness.backup import url
-from harness.ctl import Ctl
 from harness.namespaces import run
+from harness.sessions import admitted, leave, payloads_so_far, resumed, sleeper
 
 RECOVERY_SECONDS = 60
 
@@ -54,9 +52,3 @@ def assert_session_moves(cluster, one, other):
             client = resumed(cluster.nodes[place], V5, name)
         assert payloads_so_far(client, publisher, topic, 1) == [b"queued"]
         leave(client)
-
-
-def ctl(cluster, place, *words, status):
-    """The output of `corqtt ctl` at a node."""
-    with cluster.inside(place):
-        return Ctl(cluster.directory, url(cluster.nodes[place])).run(*words, status=status).stdout

@@ -6,11 +6,11 @@ import signal
 
 import pytest
 
-from cluster.sessions import admitted, leave, resumed
-from cluster.testbed import await_equal_tables
 from harness import V5, Deadline, unique
+from harness.cluster import await_equal_tables
 from harness.http import Api
-from harness.redis import Redis
+from harness.servers.redis import Redis
+from harness.sessions import admitted, leave, resumed
 from harness.wire import PUBREC, opened, publish
 
 CLEAN = {"clean": True, "block": None}

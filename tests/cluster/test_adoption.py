@@ -6,10 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.faults import cut_off, stopped
-from cluster.keeping import READY_SECONDS, REDIS_PLACE, Plan, redis_for, run
-from cluster.testbed import running
-from cluster.sessions import (
+from harness import V5, Deadline, unique
+from harness.cluster import Cluster, get, running
+from harness.faults.keeping import READY_SECONDS, REDIS_PLACE, Plan, redis_for, run
+from harness.faults.nodes import cut_off, stopped
+from harness.servers.redis import Redis
+from harness.sessions import (
     HASTY,
     admitted,
     attempt,
@@ -23,9 +25,6 @@ from cluster.sessions import (
     sleeper,
     throughout,
 )
-from harness import V5, Deadline, unique
-from harness.cluster import Cluster, get
-from harness.redis import Redis
 
 # longer than an heir listens to a store
 PULSE_SECONDS = 13

@@ -7,15 +7,15 @@ import subprocess
 
 import pytest
 
-from cluster.sessions import HASTY, admitted, attempt, await_adoption, sleeper
 from harness import V5, Deadline
 from harness.backup import Operator, corqtt, has_moving_session
 from harness.broker import binary
-from harness.cluster import Cluster
 from harness.http import Api
 from harness.login import first_login, log_in
-from harness.redis import Redis, store_flags
-from stores.traffic import WINDOW, Traffic, check_numbers, queued, send_window
+from harness.restored import restored_broker, restored_cluster
+from harness.servers.redis import Redis, store_flags
+from harness.sessions import HASTY, admitted, attempt, await_adoption, sleeper
+from harness.traffic.backups import WINDOW, Traffic, check_numbers, queued, send_window
 
 BANNED = 0x8A
 
@@ -23,26 +23,6 @@ BANNED = 0x8A
 @pytest.fixture
 def operator(tmp_path):
     return Operator(tmp_path)
-
-
-@contextlib.contextmanager
-def restored_cluster(directory, backup, store, redis=None):
-    first = directory / "0"
-    flags = [f"--storage-path={first / 'store'}", f"--raft-dir={first / 'raft'}", "--node-name=node1", "--raft-bootstrap"]
-    assert b"a new cluster" in corqtt("restore", "-", *store_flags(store, first, redis), *flags, stdin=backup)
-    cluster = Cluster(3, directory=directory, store=store, redis=redis, level="info")
-    try:
-        cluster.await_ready()
-        yield cluster
-    finally:
-        cluster.kill()
-
-
-def restored_broker(spawn, directory, backup):
-    flags = store_flags("redb", directory)
-    corqtt("restore", "-", *flags, stdin=backup)
-    corqtt("store", "check", *flags)
-    return spawn(arguments=flags, level="info")
 
 
 def backup_amid_a_move(traffic, operator):

@@ -6,12 +6,12 @@ import time
 
 import pytest
 
-from cluster.faults import leader, stopped
-from cluster.links import RECOVERY_SECONDS, assert_session_moves, await_relayed, client_at, ctl, drop_port, relayed
-from cluster.sessions import await_adoption, is_logged, namespaces, payloads_so_far, resumed, sleeper
-from cluster.testbed import running
+from cluster.links import RECOVERY_SECONDS, assert_session_moves, await_relayed, client_at, drop_port, relayed
 from harness import V5, Deadline, unique
-from harness.cluster import is_ready
+from harness.cluster import is_ready, running
+from harness.ctl import ctl
+from harness.faults.nodes import leader, stopped
+from harness.sessions import await_adoption, is_logged, namespaces, payloads_so_far, resumed, sleeper
 
 pytestmark = pytest.mark.full
 

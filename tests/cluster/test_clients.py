@@ -3,8 +3,8 @@
 
 import select
 
-from cluster.sessions import TAKEN_OVER, admitted, leave
 from harness import V5, Deadline, unique
+from harness.sessions import TAKEN_OVER, admitted, leave
 from harness.wire import CONNACK, DISCONNECT, SUBACK, Wire, connect, opened, persistent, properties, subscribe
 
 

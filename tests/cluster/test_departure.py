@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from cluster.sessions import admitted, asking, payloads_so_far
 from harness import V5, V311, Deadline, unique
-from harness.cluster import Cluster, get
+from harness.cluster import Cluster, get, order
+from harness.sessions import admitted, asking, payloads_so_far
 from harness.wire import CONNACK, DISCONNECT, Wire, connect, opened, persistent, properties, will_of
 
 ONE, TWO, THREE = (f"{name}.example.org:1883" for name in ("one", "two", "three"))
@@ -70,10 +70,6 @@ def test_a_node_that_leaves_tells_everybody_as_much_as_fits(start):
     assert fits.expect(DISCONNECT).properties == {"server_reference": ONE}
     assert told(small) == (0x9D, None)
     assert told(kept) == (0x9D, ONE)
-
-
-def order(node, what, **settings):
-    return get(node, f"/api/v1/node/{what}", method="POST", **settings)
 
 
 def refusal(node, **settings):

@@ -5,13 +5,13 @@ import time
 
 import pytest
 
-from bridges.operator import await_fact
-from cluster.sessions import asking, is_unanswered
 from harness import V5, V311
 from harness.backup import url
 from harness.cluster import get
 from harness.ctl import Ctl
 from harness.http import Api
+from harness.sessions import asking, is_unanswered
+from harness.waiting import await_fact
 from harness.wire import DISCONNECT, opened
 
 # A client connects, subscribes and gets a message within it, which takes a commit of the cluster.

@@ -8,14 +8,13 @@ import time
 
 import pytest
 
-from cluster.faults import follower, leader
 from cluster.links import drop_port
-from cluster.sessions import HASTY, is_logged, namespaces, throughout
-from cluster.tally import LEASE_SECONDS
-from cluster.testbed import running
 from harness import V5, Deadline, unique
-from harness.cluster import PORTS, Cluster, get
+from harness.cluster import PORTS, Cluster, get, running
+from harness.faults.nodes import follower, leader
 from harness.ports import free_ports
+from harness.sessions import HASTY, is_logged, namespaces, throughout
+from harness.traffic.tally import LEASE_SECONDS
 from harness.wire import CONNACK, DISCONNECT, PUBACK, PUBLISH, Wire, connect, persistent, publish
 from harness.wire import opened as opened_as
 

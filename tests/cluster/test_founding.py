@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 
+from harness.command_line import ANY_PORTS, running, until
 from harness.ports import free_ports
 from harness.transport import LOOPBACK
-from inputs.process import ANY_PORTS, running, until
 
 FOUNDED = "cluster founded"
 

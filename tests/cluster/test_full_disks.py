@@ -5,11 +5,11 @@ import time
 
 import pytest
 
-from cluster.keeping import READY_SECONDS
-from cluster.losses import fill, small_disks
-from cluster.sessions import ADOPTION_SECONDS, HASTY, admitted, await_adoption, payloads_so_far, resumed, sleeper
 from harness import V5, Deadline, unique
 from harness.cluster import get
+from harness.faults.keeping import READY_SECONDS
+from harness.faults.losses import fill, small_disks
+from harness.sessions import ADOPTION_SECONDS, HASTY, admitted, await_adoption, payloads_so_far, resumed, sleeper
 from harness.wire import properties, publish
 
 pytestmark = pytest.mark.full

@@ -6,9 +6,9 @@ import time
 import pytest
 
 from cluster.handover import hopping, storm
-from cluster.sessions import TAKEN_OVER, admitted, leave, payloads_so_far, resumed, sleeper
-from cluster.testbed import running
 from harness import V5, V311, unique
+from harness.cluster import running
+from harness.sessions import TAKEN_OVER, admitted, leave, payloads_so_far, resumed, sleeper
 from harness.wire import DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, ack, opened, properties, publish, will_of
 
 NO_LOCAL, RETAIN_AS_PUBLISHED = 0x04, 0x08

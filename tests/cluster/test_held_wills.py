@@ -1,48 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
 """A retained will that the cluster has held up yields to a later connection's retained message, and to nothing else."""
 
-import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.faults import leader
-from cluster.sessions import HASTY, admitted
-from cluster.test_departure import order
-from cluster.test_presence import Watcher, await_retained
-from harness import V5, Deadline, unique
-from harness.wire import persistent, properties, will_of
+from harness import V5, unique
+from harness.cluster import order
+from harness.faults.nodes import leader
+from harness.sessions import HASTY, admitted
+from harness.traffic.wills import (
+    CLEAN,
+    Watcher,
+    await_end,
+    await_replicated,
+    await_retained,
+    await_superseded,
+    await_wills_left,
+    device,
+)
+from harness.wire import persistent
 
-CLEAN = {"clean": True, "block": None}
 SOON = {"limits": {"drain-timeout": "4s"}}
-
-
-def device(node, topic, turn, client_id=None, *, reports=True, delay=0, **session):
-    """A connection with a client id of its own. Its will is `offline TURN`, and it retains `online TURN`."""
-    will = will_of(V5, topic, b"offline %d" % turn, properties(will_delay=delay))
-    name = unique("c") if client_id is None else client_id
-    wire, _ = admitted(node, V5, name, will=will, will_qos=1, will_retain=True, **CLEAN | session)
-    if reports:
-        wire.publish(topic, b"online %d" % turn, qos=1, retain=True)
-    return wire
-
-
-def await_replicated(node):
-    """Behind this SUBACK every node has the wills of this one."""
-    admitted(node, V5, unique("c"), **CLEAN)[0].subscribe(unique("t/"))
-
-
-def await_wills_left(node, count):
-    deadline = Deadline(f"{count} wills are left", 60)
-    while node.metric("corqtt_table_rows", table="wills") != count:
-        deadline.pause()
-
-
-def await_superseded(nodes, count):
-    """Metrics are cached for a moment."""
-    deadline = Deadline(f"{count} wills are counted as superseded")
-    while sum(map(int, re.findall(r'reason="will-superseded"} (\d+)', "".join(node.metrics_page() for node in nodes)))) != count:
-        deadline.pause()
 
 
 def send_away(node, cause):
@@ -52,12 +31,6 @@ def send_away(node, cause):
         node.terminate()
     else:
         node.kill()
-
-
-def await_end(wire):
-    while wire.receive():
-        pass
-    wire.close()
 
 
 @pytest.mark.parametrize("cause", ("sigterm", *(pytest.param(cause, marks=pytest.mark.full) for cause in ("sigkill", "drain"))))

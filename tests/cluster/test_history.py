@@ -5,11 +5,11 @@ import time
 
 import pytest
 
-from cluster.churn import PAYLOAD, clear_retained, disk_bytes, retain_all
-from cluster.sessions import admitted, leave, resumed
-from cluster.testbed import await_equal_tables, client
 from harness import V5, Deadline, unique
 from harness.broker import resident_bytes
+from harness.cluster import await_equal_tables, client
+from harness.sessions import admitted, leave, resumed
+from harness.traffic.churn import PAYLOAD, clear_retained, disk_bytes, retain_all
 
 pytestmark = pytest.mark.full
 

@@ -3,7 +3,7 @@
 
 import pytest
 
-from cluster.keeping import Plan, run
+from harness.faults.keeping import Plan, run
 
 # fault -> seconds
 SHORT = {"kill-old-holder": 0, "kill-new-holder": 0, "replicas-on-off": 2}

@@ -5,9 +5,11 @@ import time
 
 import pytest
 
-from cluster.faults import leader
 from cluster.links import drop_port
-from cluster.sessions import (
+from harness import V5, Deadline, unique
+from harness.cluster import get, place_of, running
+from harness.faults.nodes import leader
+from harness.sessions import (
     ADOPTION_SECONDS,
     HASTY,
     admitted,
@@ -22,9 +24,6 @@ from cluster.sessions import (
     resumed,
     sleeper,
 )
-from cluster.testbed import running
-from harness import V5, Deadline, unique
-from harness.cluster import get, place_of
 from harness.wire import DISCONNECT, opened
 
 # no timeout can be the reason why a client is let in

@@ -3,10 +3,10 @@
 
 import pytest
 
-from cluster.faults import leader
-from cluster.sessions import admitted, leave, namespaces, payloads_so_far, resumed, sleeper
-from cluster.testbed import running
 from harness import V5, Deadline, unique
+from harness.cluster import running
+from harness.faults.nodes import leader
+from harness.sessions import admitted, leave, namespaces, payloads_so_far, resumed, sleeper
 from harness.wire import PUBREC, publish
 
 LIMIT = 4

@@ -7,10 +7,10 @@ import time
 
 import pytest
 
-from cluster.faults import leader
-from cluster.sessions import admitted, asking, await_held, is_unanswered, payloads_so_far, resumed, sleeper, throughout
-from crash.backlog import Consumer, Producer, dropped
 from harness import V5, V311, Deadline, unique
+from harness.faults.nodes import leader
+from harness.sessions import admitted, asking, await_held, is_unanswered, payloads_so_far, resumed, sleeper, throughout
+from harness.traffic.backlog import Consumer, Producer, dropped
 from harness.wire import CONNACK, opened, persistent
 
 QUOTA_EXCEEDED = 0x97

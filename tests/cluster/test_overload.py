@@ -3,8 +3,8 @@
 
 import pytest
 
-from cluster.sessions import admitted
 from harness import V311, unique
+from harness.sessions import admitted
 from harness.wire import PUBACK, opened, publish
 
 # more than a lane holds, and less than a subscriber's queue

@@ -9,11 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.keeping import READY_SECONDS
-from cluster.sessions import HASTY, attempt, await_adoption, await_held
-from crash.backlog import PAGES_READ, SMALL_PAGES, Consumer, Producer, await_fact, await_pages, checked_rows, has_only
 from harness import V5
-from harness.redis import Redis, store_flags
+from harness.faults.keeping import READY_SECONDS
+from harness.servers.redis import Redis, store_flags
+from harness.sessions import HASTY, attempt, await_adoption, await_held
+from harness.traffic.backlog import PAGES_READ, SMALL_PAGES, Consumer, Producer, await_pages, checked_rows, has_only
+from harness.waiting import await_fact
 from harness.wire import Wire, connect, persistent
 
 COUNT = 400

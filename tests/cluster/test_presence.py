@@ -1,16 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Devices have a retained will "offline", and retain "online" after each CONNACK. No will follows a later "online"."""
 
-import collections
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.sessions import HASTY, admitted, attempt
 from harness import V5, Deadline, unique
 from harness.cluster import get
+from harness.sessions import HASTY, admitted, attempt
+from harness.traffic.wills import Watcher, await_retained
 from harness.wire import opened, publish, will_of
 
 CLEAN = {"clean": True, "block": None}
@@ -32,53 +32,6 @@ def device(node, topic, turn, qos=1, **session):
 def devices(node, topics, turn):
     with ThreadPoolExecutor(min(len(topics), 1000)) as pool:
         return list(pool.map(lambda topic: device(node, topic, turn, **CLEAN), topics))
-
-
-class Watcher:
-    """A subscriber that checks the order of all that it reads."""
-
-    def __init__(self, node, base):
-        self.base = base
-        self.wire, _ = opened(node, keep_alive=0)
-        self.wire.subscribe(f"{base}/#", amid_traffic=True)
-        self.last = {}
-        self.online = {}
-        self.counts = collections.Counter()
-
-    def read(self):
-        message = self.wire.expect_message()
-        topic, (word, turn) = message.topic, message.payload.split()
-        if word == b"online":
-            self.online[topic] = max(int(turn), self.online.get(topic, 0))
-        elif word == b"offline":
-            assert int(turn) >= self.online.get(topic, 0), f"{topic}: will {turn} after online {self.online[topic]}"
-        self.last[topic] = message.payload
-        self.counts[topic, message.payload] += 1
-
-    def await_all(self, topics, payload):
-        for topic in topics:
-            while not self.counts[topic, payload]:
-                self.read()
-
-    def catch_up(self, nodes):
-        """Reads what these nodes have published so far."""
-        for node in nodes:
-            topic = f"{self.base}/{unique('end')}"
-            opened(node)[0].publish(topic, b"end 0", qos=1)
-            self.await_all([topic], b"end 0")
-
-
-def await_retained(nodes, base, wanted):
-    for node in nodes:
-        deadline = Deadline("the last word is retained")
-        while True:
-            watcher = Watcher(node, base)
-            while not wanted.keys() <= watcher.last.keys():
-                watcher.read()
-            watcher.wire.close()
-            if wanted.items() <= watcher.last.items():
-                break
-            deadline.pause()
 
 
 def await_state(node, name, state):

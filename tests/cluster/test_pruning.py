@@ -5,16 +5,16 @@ from datetime import datetime
 
 import pytest
 
-from api.pruning import RETAINED, SESSIONS, confirm, prune
-from api.routes import CLUSTER, eventually
-from cluster.churn import PAYLOAD, retain_all
-from cluster.faults import leader
-from cluster.sessions import HASTY, admitted, await_adoption, leave, resumed, sleeper
-from cluster.testbed import await_equal_tables
 from harness import LARGE_DEADLINE, V5, V311, Deadline
 from harness.backup import url
+from harness.cluster import await_equal_tables
 from harness.ctl import Ctl
-from harness.http import Api
+from harness.faults.nodes import leader
+from harness.http import CLUSTER, Api
+from harness.pruning import RETAINED, SESSIONS, confirm, prune
+from harness.sessions import HASTY, admitted, await_adoption, leave, resumed, sleeper
+from harness.traffic.churn import PAYLOAD, retain_all
+from harness.waiting import until
 
 pytestmark = pytest.mark.full
 
@@ -30,7 +30,7 @@ def offline(node, **query):
 
 
 def await_offline(node, names, age="5ms"):
-    return eventually(lambda: offline(node, offline_for=age), lambda found: set(found) == set(names), f"{names} are away")
+    return until(lambda: offline(node, offline_for=age), lambda found: set(found) == set(names), f"{names} are away")
 
 
 def retained_count(node):
@@ -53,7 +53,7 @@ def test_the_time_moves_with_a_session_that_never_expires(own_cluster, tmp_path,
     assert list(found) == [old, young]
     assert found[old][0] != "node3"
     assert found[old][1] == pytest.approx(left_at, abs=2)
-    eventually(lambda: Api(first).get(SESSIONS, match="*")["problems"], [].__eq__, "the node without sessions is not missed")
+    until(lambda: Api(first).get(SESSIONS, match="*")["problems"], [].__eq__, "the node without sessions is not missed")
     assert "ended 2 offline sessions" in Ctl(tmp_path, url(first)).run("sessions", "prune", "--match=*", "--yes").stdout
 
 
@@ -82,7 +82,7 @@ def test_a_node_that_misses_the_preview_keeps_its_sessions(own_cluster, tmp_path
     names = [sleeper(node, "$share/g/jobs") for node in cluster.nodes]
     await_offline(first, names)
     cluster.nodes[2].stop()
-    eventually(lambda: Api(first).get(SESSIONS, match="*")["missing_nodes"], ["node3"].__eq__, "the others have a lease")
+    until(lambda: Api(first).get(SESSIONS, match="*")["missing_nodes"], ["node3"].__eq__, "the others have a lease")
     assert admitted(first, V5, "publisher", clean=True, block=None)[0].publish("jobs", b"1", qos=1).reason == 0
     done = Ctl(tmp_path, url(first)).run("sessions", "prune", "--match=*", "--yes", status=7)
     assert "$share/g/jobs may lose its last member" in done.stderr
@@ -94,7 +94,7 @@ def test_a_node_that_misses_the_preview_keeps_its_sessions(own_cluster, tmp_path
     assert (skipping["deleted"], skipping["missing_nodes"]) == (0, ["node3"])
 
     # a node does not bring back the sessions that it has ended
-    eventually(lambda: Api(first).get(SESSIONS, match="*")["count"], (1).__eq__, "node3 has a lease")
+    until(lambda: Api(first).get(SESSIONS, match="*")["count"], (1).__eq__, "node3 has a lease")
     assert prune(Api(first), SESSIONS, match="*")["deleted"] == 1
     cluster.nodes[2].kill()
     cluster.bring_back(2)
@@ -112,7 +112,7 @@ def test_a_pruning_that_fails_on_one_node_is_not_complete(own_cluster):
     answer = confirm(api, SESSIONS, preview, match="*")
     assert (answer["deleted"], answer["complete"], answer["missing_nodes"]) == (2, False, [f"node{down + 1}"])
     cluster.bring_back(down)
-    eventually(lambda: api.get(SESSIONS, match="*")["count"], (1).__eq__, "the node has a lease")
+    until(lambda: api.get(SESSIONS, match="*")["count"], (1).__eq__, "the node has a lease")
     answer = confirm(api, SESSIONS, preview, match="*")
     assert (answer["deleted"], answer["complete"]) == (1, True)
 
@@ -151,7 +151,7 @@ def test_a_node_that_was_away_brings_no_pruned_retained_message_back(own_cluster
     await_equal_tables(cluster)
     cluster.nodes[2].kill()
     api = Api(cluster.nodes[0])
-    eventually(lambda: api.request("GET", RETAINED, filter="none").json.get("missing_nodes"), ["node3"].__eq__, "a lease")
+    until(lambda: api.request("GET", RETAINED, filter="none").json.get("missing_nodes"), ["node3"].__eq__, "a lease")
     cluster.await_ready(0, 1)
     pruned = prune(api, RETAINED, filter="#")
     assert pruned["missing_nodes"] == ["node3"]

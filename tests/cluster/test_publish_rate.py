@@ -3,9 +3,9 @@
 
 import pytest
 
-from cluster.sessions import admitted
-from cluster.testbed import running
 from harness import V5
+from harness.cluster import running
+from harness.sessions import admitted
 from harness.wire import disconnect, publish, will_of
 
 

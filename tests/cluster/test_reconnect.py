@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from bridges.operator import await_fact
 from harness import V5, V311
 from harness.cluster import get
+from harness.waiting import await_fact
 from harness.wire import CONNACK, Wire, connect, opened, persistent, properties, will_of
 
 SERVER_UNAVAILABLE = 0x88

@@ -5,15 +5,15 @@ import shutil
 
 import pytest
 
-from api.routes import eventually
-from cluster.faults import leader, stopped
-from cluster.losses import destroy
-from cluster.sessions import HASTY, await_adoption, await_held, resumed, sleeper
 from harness import V5, Deadline, unique
 from harness.backup import url
 from harness.cluster import Cluster, get, place_of
 from harness.ctl import Ctl
+from harness.faults.losses import destroy
+from harness.faults.nodes import leader, stopped
 from harness.http import Api
+from harness.sessions import HASTY, await_adoption, await_held, resumed, sleeper
+from harness.waiting import until
 from harness.wire import opened, persistent, will_of
 
 
@@ -164,7 +164,7 @@ def test_a_removal_without_a_majority_has_no_effect_later(own_cluster):
     paused, down = (place for place in cluster.places if place != asked)
     node, down_name = cluster.nodes[asked], f"node{down + 1}"
     cluster.nodes[down].kill()
-    eventually(lambda: states(node)[down_name], "dead".__eq__, "the node is dead")
+    until(lambda: states(node)[down_name], "dead".__eq__, "the node is dead")
     with stopped(cluster, paused, 0):
         status, answer = remove(node, down_name, force=True)
         assert status == 503
@@ -193,7 +193,7 @@ def test_a_dead_node_with_a_needed_copy_of_another_store_is_removed_only_by_forc
     sleeper(cluster.nodes[0], "t")
     destroy(cluster, follower)
     destroy(cluster, 0)
-    eventually(lambda: [states(node)[each] for each in ("node1", name)], ["dead", "dead"].__eq__, "both are dead")
+    until(lambda: [states(node)[each] for each in ("node1", name)], ["dead", "dead"].__eq__, "both are dead")
     loss = f"{name} has one of the last copies of the store of node1"
     assert any(loss in each for each in Api(node).get(f"/api/v1/node/{name}/removal")["losses"])
     assert loss in Api(node).request("DELETE", f"/api/v1/cluster/peers/{name}").expect(409)["detail"]

@@ -11,12 +11,17 @@ from datetime import datetime
 
 import pytest
 
-from api.plant import publish_numbered
-from api.pruning import topics
-from cluster.faults import stopped
-from cluster.keeping import READY_SECONDS, Plan, run
-from cluster.losses import destroy, fill, replace, small_disks
-from cluster.sessions import (
+from harness import DEADLINE, V5, Deadline, unique
+from harness.auth.plant import publish_numbered
+from harness.broker import binary
+from harness.cluster import Cluster, await_equal_tables, get, place_of
+from harness.faults.keeping import READY_SECONDS, Plan, run
+from harness.faults.losses import destroy, fill, replace, small_disks
+from harness.faults.nodes import stopped
+from harness.http import Api
+from harness.pruning import topics
+from harness.servers.redis import store_flags
+from harness.sessions import (
     HASTY,
     admitted,
     asking,
@@ -29,12 +34,6 @@ from cluster.sessions import (
     sleeper,
     throughout,
 )
-from cluster.testbed import await_equal_tables
-from harness import DEADLINE, V5, Deadline, unique
-from harness.broker import binary
-from harness.cluster import Cluster, get, place_of
-from harness.http import Api
-from harness.redis import store_flags
 
 NO_SUBSCRIBERS, QUOTA_EXCEEDED = 0x10, 0x97
 BACKLOG = 10_000

@@ -6,12 +6,12 @@ import subprocess
 
 import pytest
 
-from api.routes import eventually
-from cluster.losses import destroy
 from harness import V5
 from harness.broker import binary
 from harness.cluster import Cluster
+from harness.faults.losses import destroy
 from harness.http import Api
+from harness.waiting import until
 from harness.wire import opened, persistent
 
 pytestmark = pytest.mark.full
@@ -44,7 +44,7 @@ def test_a_majority_that_is_lost_with_a_disk_is_blamed_on_neither_network_nor_st
         command = [binary(), "--conf=1.yml", "--storage-way=memory", "--replace-dead", "--http=127.0.0.1:0"]
         with subprocess.Popen(command, cwd=tmp_path) as empty:
             try:
-                eventually(lambda: problems(api), names_the_cause, "the lost disk is the only cause")
+                until(lambda: problems(api), names_the_cause, "the lost disk is the only cause")
             finally:
                 empty.kill()
     finally:

@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.faults import leader, stopped
-from cluster.sessions import admitted, resumed
 from harness import V5, unique
+from harness.faults.nodes import leader, stopped
+from harness.sessions import admitted, resumed
 from harness.wire import PING, PINGRESP, PUBLISH, disconnect, publish, subscribe, will_of
 
 CLEAN = {"clean": True, "block": None}

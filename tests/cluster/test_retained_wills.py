@@ -10,16 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from cluster.sessions import HASTY, await_adoption, sleeper
-from cluster.test_backup import restored_broker, restored_cluster
 from cluster.test_recovery import recover
 from harness import V5, Deadline
 from harness.backup import Operator, corqtt
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster, is_ready
-from harness.redis import Redis, store_flags
+from harness.restored import restored_broker, restored_cluster
+from harness.servers.redis import Redis, store_flags
+from harness.sessions import HASTY, await_adoption, sleeper
+from harness.traffic.presence import asking, await_status, fleet, online, storm, unstored
 from harness.wire import CONNACK, persistent
-from stores.presence import asking, await_status, fleet, online, storm, unstored
 
 pytestmark = pytest.mark.full
 Start = Callable[..., Cluster]

@@ -6,13 +6,12 @@ import random
 
 import pytest
 
-from cluster.keeping import Plan, run
-from cluster.sessions import admitted, await_held, payloads_so_far, resumed, sleeper
 from cluster.test_placement import SEED, deliver, factors
-from cluster.testbed import await_equal_tables
 from harness import V5, unique
 from harness.client import World
-from harness.cluster import get
+from harness.cluster import await_equal_tables, get
+from harness.faults.keeping import Plan, run
+from harness.sessions import admitted, await_held, payloads_so_far, resumed, sleeper
 
 # with so many shards, the streams to all peers have numbers above 63
 SHARDS_MAX = 64

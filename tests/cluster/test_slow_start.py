@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.sessions import HASTY, admitted, await_adoption, is_logged, resumed, sleeper
 from harness import V5, Deadline, unique
 from harness.broker import SpawnedBroker
 from harness.http import Api
+from harness.sessions import HASTY, admitted, await_adoption, is_logged, resumed, sleeper
 
 # three times dead-node-timeout
 SLOW_SECONDS = 9

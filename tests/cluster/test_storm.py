@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """A fleet that connects all at once."""
 
-from cluster.fleet import await_rest, wave
 from harness import unique
-from harness.slow_disk import slow_disk
+from harness.faults.slow_disk import slow_disk
+from harness.traffic.fleet import await_rest, wave
 
 CLIENTS = 600
 

@@ -9,12 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.losses import small_disks
-from cluster.sessions import HASTY, admitted, await_adoption
-from crash.backlog import QUEUED_BYTES, Consumer, Producer, await_fact, dropped, payload_of
 from harness import V5
 from harness.backup import url
 from harness.ctl import Ctl
+from harness.faults.losses import small_disks
+from harness.sessions import HASTY, admitted, await_adoption
+from harness.traffic.backlog import QUEUED_BYTES, Consumer, Producer, dropped, payload_of
+from harness.waiting import await_fact
 
 LIMIT, SIZE = 1 << 20, 4000
 LIMIT_METRIC = "corqtt_store_queued_max_bytes"

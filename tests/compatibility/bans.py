@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
 
-from compatibility.archives import BEFORE_0_3
-from compatibility.content import BANNED, CENTURY
+from compatibility.content import CENTURY
 from harness import V5
 from harness.broker import Broker
 from harness.http import Api
+from harness.releases.archives import BEFORE_0_3
+from harness.sessions import BANNED
 from harness.wire import CONNACK, Wire, connect
 
 ROUTE = "/api/v1/bans"

@@ -6,9 +6,9 @@ Fixtures are written once, so the names and messages here must not change. Nothi
 
 from collections.abc import Sequence
 
-from cluster.sessions import admitted, attempt, leave, resumed, unavailable
 from harness import V5, V311, Deadline
 from harness.broker import Broker
+from harness.sessions import BANNED, admitted, attempt, leave, resumed, unavailable
 from harness.wire import (
     PUBACK,
     PUBCOMP,
@@ -26,7 +26,6 @@ from harness.wire import (
 
 FOREVER = 0xFFFF_FFFF
 CENTURY = 100 * 365 * 86_400
-BANNED = 0x8A
 SUBSCRIPTION_ID = 7
 UNRELEASED_ID = 77
 PROPERTIES = {"content_type": "text/plain", "response_topic": "reply", "correlation_data": b"\x00\xff", "payload_format": 1}

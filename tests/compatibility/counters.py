@@ -7,15 +7,14 @@ Fixtures are written once, so the values here must not change.
 import contextlib
 from pathlib import Path
 
-from cluster.sessions import admitted, leave, resumed
 from compatibility.content import FOREVER
 from harness import V5, Deadline
 from harness.backup import Operator, corqtt
 from harness.cluster import Cluster
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, leave, resumed
+from harness.tenants import Clients, await_totals, exchange, listeners, put
 from harness.wire import persistent
-from tenants.site import Clients, listeners, put
-from tenants.test_totals import await_totals, exchange
 
 ARCHIVE = "counters.tar.xz"
 # Messages and bytes that the tenant has received and sent.

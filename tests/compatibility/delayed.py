@@ -8,13 +8,13 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster.sessions import resumed, sleeper
 from harness import V5
 from harness.broker import SpawnedBroker
 from harness.http import Api
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import resumed, sleeper
+from harness.tenants import door, listeners, put
 from harness.wire import opened, persistent, properties
-from tenants.site import door, listeners, put
 
 ARCHIVE = "delayed.tar.xz"
 # Written when the format was new, before any release had it.

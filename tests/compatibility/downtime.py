@@ -8,12 +8,12 @@ import shutil
 import time
 from pathlib import Path
 
-from cluster.sessions import admitted, leave
 from compatibility.content import FOREVER
 from harness import V5
 from harness.broker import SpawnedBroker
+from harness.faults.clock import DAY, STEP, Machine
+from harness.sessions import admitted, leave
 from harness.wire import persistent, properties
-from small.test_clock import DAY, STEP, Machine
 
 ARCHIVE = "downtime.tar.xz"
 STORES = ("rebooted", "clock-set")

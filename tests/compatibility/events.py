@@ -7,12 +7,12 @@ from pathlib import Path
 
 import yaml
 
-from events.presence import until
 from harness import V5
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster
-from harness.receiver import Receiver
-from harness.redis import store_flags
+from harness.outputs.presence import until
+from harness.servers.receiver import Receiver
+from harness.servers.redis import store_flags
 from harness.wire import UNSUBACK, opened, unsubscribe
 
 ARCHIVE = "events.tar.xz"

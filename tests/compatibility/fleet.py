@@ -16,23 +16,23 @@ from pathlib import Path
 import pytest
 import yaml
 
-from auth.nodes import USERS, Nodes
-from cluster.sessions import admitted, attempt, leave, resumed
-from compatibility.archives import ClusterApart
 from compatibility.content import FOREVER, assert_properties, block
 from compatibility.handed_over import assert_kept
-from compatibility.snapshots import LONG_TOPIC, fill_log
 from harness import V5
+from harness.auth.nodes import USERS, Nodes
 from harness.backup import ROUTE as BACKUP
 from harness.backup import corqtt
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster
 from harness.http import Api
 from harness.login import PASSWORD, dashboard_command, first_login, log_in, try_login
-from harness.redis import store_flags
+from harness.releases.archives import ClusterApart
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, attempt, leave, resumed
+from harness.snapshots import LONG_TOPIC, fill_log
+from harness.tenants import NOT_AUTHORIZED
+from harness.waiting import until
 from harness.wire import Wire, persistent
-from sinks.site import until
-from tenants.site import NOT_AUTHORIZED
 
 ARCHIVE = "fleet.tar.xz"
 # The users file with which the nodes began, and what the release lists.

@@ -9,17 +9,17 @@ import itertools
 import json
 from pathlib import Path
 
-from bridges.brokers import bridge, report, rule
-from cluster.keeping import READY_SECONDS
-from cluster.sessions import admitted, payloads_so_far
-from compatibility.archives import ClusterApart, three_nodes
 from compatibility.outbox import TIMEOUTS
 from harness import V5
+from harness.bridges.brokers import bridge, report, rule
 from harness.broker import SpawnedBroker
+from harness.faults.keeping import READY_SECONDS
 from harness.ports import free_ports
+from harness.releases.archives import ClusterApart, three_nodes
+from harness.sessions import admitted, payloads_so_far
+from harness.tenants import QUOTA_EXCEEDED
+from harness.waiting import until
 from harness.wire import Wire
-from sinks.site import until
-from tenants.site import QUOTA_EXCEEDED
 
 ARCHIVE = "full-output.tar.xz"
 # The payloads that the release has acknowledged.

@@ -15,21 +15,22 @@ from pathlib import Path
 
 import yaml
 
-from bridges.brokers import bridge, rule
-from bridges.operator import LETTERS, letters
-from cluster.sessions import admitted, leave
-from compatibility.archives import BEFORE_0_7, ClusterApart, three_nodes
 from compatibility.letters import HOOK, HUB, LARGE, STATUSES, far_ends
 from harness import V5
+from harness.backup import operator
+from harness.bridges.brokers import bridge, rule
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster
 from harness.http import Api
 from harness.login import bearer
 from harness.ports import free_ports
-from harness.receiver import Receiver
+from harness.problems import LETTERS, letters
+from harness.releases.archives import BEFORE_0_7, ClusterApart, three_nodes
+from harness.servers.receiver import Receiver
+from harness.sessions import admitted, leave
+from harness.tenants import door, listeners, put
 from harness.transport import LOOPBACK
-from sinks.site import operator, until
-from tenants.site import door, listeners, put
+from harness.waiting import until
 
 ARCHIVE = "handed-over.tar.xz"
 # The events that the release itself sends from these files, and the letters that it lists.

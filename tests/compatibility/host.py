@@ -12,13 +12,14 @@ from pathlib import Path
 
 import yaml
 
-from auth.deployment import eventually, killed
-from auth.provider import KEYS, Provider
-from auth.test_tenants import settings_with
-from cluster.sessions import admitted, leave, resumed
 from compatibility.content import CENTURY, FOREVER
 from harness import V5
+from harness.auth.deployment import killed
+from harness.auth.sources import settings_with
 from harness.broker import SpawnedBroker
+from harness.servers.provider import KEYS, Provider
+from harness.sessions import admitted, leave, resumed
+from harness.waiting import await_fact
 from harness.wire import persistent
 
 ARCHIVE = "host.tar.xz"
@@ -58,7 +59,7 @@ def write(folder: Path) -> None:
         leave(device)
         publisher, _ = admitted(broker, V5, "publisher", **login(folder))
         assert publisher.publish("queued", b"queued", qos=1).reason == 0
-        eventually((folder / KEY_SET).exists, "the keys are stored")
+        await_fact((folder / KEY_SET).exists, "the keys are stored")
     replace_in_key_set(folder, provider.url(KEYS), PLACEHOLDER)
 
 

@@ -14,16 +14,16 @@ from pathlib import Path
 
 import yaml
 
-from compatibility.archives import RELEASE_0_4
 from harness import DEADLINE, V5
 from harness.backup import corqtt
 from harness.broker import binary
 from harness.ctl import Ctl
+from harness.init_command import files, init, names
+from harness.init_command import verify as verify_chain
 from harness.ports import free_ports
+from harness.releases.archives import RELEASE_0_4
 from harness.transport import LOOPBACK
 from harness.wire import Wire
-from inputs.test_init import files, init, names
-from inputs.test_init import verify as verify_chain
 
 ARCHIVE = "site.tar.xz"
 NODES = {"a": "10.0.0.1", "b": "b.example.org", "c": "fd00::3"}

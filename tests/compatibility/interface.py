@@ -12,25 +12,24 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from urllib.parse import urlencode
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import LETTERS
-from cluster.sessions import admitted, await_held, leave, sleeper
-from cluster.testbed import running
 from compatibility import services
-from damage.load import scrub
-from events.presence import until
 from harness import DEADLINE, V5, Deadline
-from harness.backup import url
+from harness.backup import operator, url
+from harness.bridges.brokers import bridge, report, rule
 from harness.broker import Broker, SpawnedBroker, binary
-from harness.cluster import get
+from harness.cluster import get, running
 from harness.ctl import Ctl
+from harness.faults.scrubbing import scrub
 from harness.login import bearer
+from harness.outputs.presence import until
+from harness.outputs.sinks import settings
 from harness.ports import free_ports
-from harness.receiver import Receiver
-from harness.redis import store_flags
+from harness.problems import LETTERS
+from harness.servers.receiver import Receiver
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, await_held, leave, sleeper
+from harness.tenants import door, listeners
 from harness.transport import LOOPBACK
-from sinks.site import operator, settings
-from tenants.site import door, listeners
 
 JSON_TYPES = {dict: "object", list: "array", str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
 # The values of these labels depend on the run.

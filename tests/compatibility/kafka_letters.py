@@ -12,16 +12,17 @@ from pathlib import Path
 
 import yaml
 
-from bridges.operator import LETTERS, letters
 from compatibility.handed_over import TENANTS, assert_kept, publish
+from harness.backup import operator
 from harness.broker import SpawnedBroker
-from harness.kafka import Kafka
 from harness.login import bearer
 from harness.ports import free_ports
-from harness.redis import store_flags
+from harness.problems import LETTERS, letters
+from harness.servers.kafka import Kafka
+from harness.servers.redis import store_flags
+from harness.tenants import listeners, put
 from harness.transport import LOOPBACK
-from sinks.site import operator, until
-from tenants.site import listeners, put
+from harness.waiting import until
 
 ARCHIVE = "kafka-letters.tar.xz"
 # The letters as the release lists them.

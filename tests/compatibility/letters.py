@@ -11,19 +11,19 @@ from pathlib import Path
 
 import yaml
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import LETTERS, await_problem, letters
-from cluster.sessions import admitted
 from compatibility.content import PROPERTIES, USER_PROPERTY, block
-from events.presence import until
 from harness import V5
+from harness.bridges.brokers import bridge, report, rule
 from harness.broker import SpawnedBroker
 from harness.http import Api
 from harness.login import first_login, log_in
-from harness.receiver import Receiver, Request
-from harness.redis import store_flags
+from harness.outputs.presence import until
+from harness.problems import LETTERS, await_problem, letters
+from harness.servers.receiver import Receiver, Request
+from harness.servers.redis import store_flags
+from harness.sessions import admitted
+from harness.tenants import TENANTS, door, listeners, put
 from harness.wire import Wire
-from tenants.site import TENANTS, door, listeners, put
 
 ARCHIVE = "letters.tar.xz"
 # The letters as the release lists them, and the `webhook-id` of the rejected events.

@@ -13,9 +13,9 @@ from harness import DEADLINE
 from harness.backup import corqtt
 from harness.broker import binary
 from harness.ctl import Ctl
+from harness.init_command import init
 from harness.login import PASSWORD, dashboard_command
 from harness.transport import LOOPBACK
-from inputs.test_init import init
 
 ARCHIVE = "managed-users.tar.xz"
 USERS, OLD_COPIES = "single/only/users", "old-copies"

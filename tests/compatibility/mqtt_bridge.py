@@ -13,19 +13,19 @@ from pathlib import Path
 
 import yaml
 
-from bridges.brokers import bridge, report, rule
-from bridges.test_wire import accept, short_packet
-from cluster.sessions import admitted, leave, payloads_so_far, resumed
-from compatibility.archives import RELEASE_0_6, unpack
 from compatibility.content import FOREVER, PROPERTIES, UNRELEASED_ID, block
 from harness import DEADLINE, V5, V311
 from harness.backup import corqtt
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.packets import accept, short_packet
 from harness.broker import SpawnedBroker
 from harness.http import Api
-from harness.redis import store_flags
+from harness.releases.archives import RELEASE_0_6, unpack
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, leave, payloads_so_far, resumed
 from harness.transport import LOOPBACK
+from harness.waiting import until
 from harness.wire import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBSCRIBE, Wire, ack, persistent, publish, utf8
-from sinks.site import until
 
 ARCHIVE, RECORDS_ARCHIVE = "mqtt-bridge.tar.xz", "bridge-records.tar.xz"
 # The id that the release has generated, from 0.7.0 on.

@@ -8,12 +8,12 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster.sessions import await_held
-from compatibility import archives
-from compatibility.backlog import MESSAGES
-from crash.backlog import Consumer, Producer
 from harness.cluster import Cluster
-from harness.redis import Redis
+from harness.releases import archives
+from harness.releases.backlog import MESSAGES
+from harness.servers.redis import Redis
+from harness.sessions import await_held
+from harness.traffic.backlog import Consumer, Producer
 
 SESSION = "addressee"
 # In the nodes' folder, if the store is Redis.

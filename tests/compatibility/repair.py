@@ -10,12 +10,12 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster.sessions import admitted, leave, payloads_so_far, resumed
 from compatibility.content import FOREVER
-from damage.load import own_scrub, scrub
 from harness import V5
 from harness.broker import SpawnedBroker
-from harness.redis import store_flags
+from harness.faults.scrubbing import own_scrub, scrub
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, leave, payloads_so_far, resumed
 from harness.wire import persistent
 
 ARCHIVE = "damage.tar.xz"

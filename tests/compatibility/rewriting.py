@@ -8,14 +8,14 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster.sessions import admitted, leave, resumed
 from compatibility.content import FOREVER, SUBSCRIPTION_ID
 from harness import V5
 from harness.broker import SpawnedBroker
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, leave, resumed
+from harness.tenants import put, received
 from harness.transport import Endpoint, listener
 from harness.wire import UNSUBACK, Wire, persistent, properties, unsubscribe
-from tenants.site import put, received
 
 ARCHIVE = "rewritten-filters.tar.xz"
 PAIRS = [{"client": "evse/+kind/+id", "broker": "cp/+id/+kind"}]

@@ -12,17 +12,17 @@ from pathlib import Path
 
 import yaml
 
-from auth.nodes import USERS, Nodes
-from auth.test_files import passwd
-from cluster.sessions import admitted, attempt, leave, resumed
-from compatibility.archives import BEFORE_0_3, BEFORE_0_4, unpack
 from compatibility.content import FOREVER
 from harness import V5
+from harness.auth.nodes import USERS, Nodes
+from harness.auth.sources import passwd
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster
 from harness.login import PASSWORD, bearer, dashboard_command, first_login, log_in, try_login
 from harness.ports import free_ports
-from harness.redis import store_flags
+from harness.releases.archives import BEFORE_0_3, BEFORE_0_4, unpack
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, attempt, leave, resumed
 from harness.transport import LOOPBACK
 from harness.wire import persistent, will_of
 

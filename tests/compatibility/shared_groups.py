@@ -13,22 +13,22 @@ from pathlib import Path
 
 import yaml
 
-from bridges.operator import LETTERS, letters
-from cluster.sessions import admitted, leave, resumed
-from compatibility.archives import ClusterApart, three_nodes
 from compatibility.content import FOREVER, assert_properties, block
 from compatibility.handed_over import assert_kept
 from harness import V5
-from harness.backup import url
+from harness.backup import operator, url
 from harness.broker import SpawnedBroker
 from harness.ctl import Ctl
 from harness.http import Api
 from harness.login import bearer
-from harness.redis import store_flags
+from harness.problems import LETTERS, letters
+from harness.releases.archives import ClusterApart, three_nodes
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, leave, resumed
+from harness.tenants import door, listeners, put
 from harness.transport import Endpoint
+from harness.waiting import until
 from harness.wire import PUBACK, PUBLISH, PUBREC, Packet, Wire, ack, persistent, properties
-from sinks.site import operator, until
-from tenants.site import door, listeners, put
 
 ARCHIVE, FAILED_ARCHIVE = "groups.tar.xz", "failed-jobs.tar.xz"
 # The dead letters as the release lists them.

@@ -11,16 +11,16 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from auth.databases import LOGIN, Postgres
-from compatibility.archives import BEFORE_0_7
-from harness.backup import corqtt
+from harness.backup import corqtt, operator
 from harness.broker import SpawnedBroker
+from harness.outputs.sinks import SinkBroker, settings
 from harness.ports import free_ports
-from harness.redis import store_flags
+from harness.releases.archives import BEFORE_0_7
+from harness.servers.databases import LOGIN, Postgres
+from harness.servers.redis import store_flags
+from harness.servers.sink_databases import Table
+from harness.tenants import TENANTS, door, listeners
 from harness.wire import properties
-from sinks.servers import Table
-from sinks.site import SinkBroker, operator, settings
-from tenants.site import TENANTS, door, listeners
 
 ARCHIVE = "sinks.tar.xz"
 # The release's row of progress, and the time of arrival that it gives each message.

@@ -10,16 +10,16 @@ from pathlib import Path
 
 import yaml
 
-from auth.test_tenants import settings_with
-from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed
 from compatibility.content import FOREVER
 from harness import V5
+from harness.auth.sources import settings_with
 from harness.broker import SpawnedBroker
 from harness.login import first_login
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, attempt, leave, payloads_so_far, resumed
+from harness.tenants import NOT_AUTHORIZED
 from harness.transport import listener
 from harness.wire import persistent, will_of
-from tenants.site import NOT_AUTHORIZED
 
 ARCHIVE = "sources.tar.xz"
 USERS = {

@@ -12,15 +12,16 @@ from pathlib import Path
 
 import yaml
 
-from bridges.operator import LETTERS, letters
 from compatibility.handed_over import PAYLOADS, TENANTS, assert_kept, publish, stories
 from compatibility.letters import HOOK, STATUSES
+from harness.backup import operator
 from harness.broker import SpawnedBroker
 from harness.login import bearer
-from harness.receiver import Receiver
-from harness.redis import store_flags
-from sinks.site import operator, until
-from tenants.site import listeners, put
+from harness.problems import LETTERS, letters
+from harness.servers.receiver import Receiver
+from harness.servers.redis import store_flags
+from harness.tenants import listeners, put
+from harness.waiting import until
 
 ARCHIVE = "spools.tar.xz"
 # Written when the format was new, before any release had it.

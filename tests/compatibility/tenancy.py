@@ -7,16 +7,16 @@ Fixtures are written once, so the values here must not change.
 from collections.abc import Sequence
 from pathlib import Path
 
-from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed
 from compatibility import bans
-from compatibility.archives import BEFORE_0_4
-from compatibility.content import BANNED, CENTURY, FOREVER, Content
+from compatibility.content import CENTURY, FOREVER, Content
 from harness import V5
 from harness.broker import SpawnedBroker
 from harness.http import Api
+from harness.releases.archives import BEFORE_0_4
+from harness.sessions import BANNED, admitted, attempt, leave, payloads_so_far, resumed
+from harness.tenants import NOT_AUTHORIZED, put, received
 from harness.transport import Endpoint, listener
 from harness.wire import persistent
-from tenants.site import NOT_AUTHORIZED, put, received
 
 ROUTE = "/api/v1/tenants"
 NAMES = [None, *(f"{prefix}-{state}" for prefix in bans.NETWORKS for state in ("active", "suspended"))]

@@ -6,15 +6,15 @@ The absent node cannot agree to a higher protocol level, and the snapshots of a 
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN
-from auth.nodes import USERS
-from cluster.sessions import admitted, attempt
-from compatibility.archives import HERE, releases_with, three_nodes, unpack
-from compatibility.snapshots import LONG_TOPIC, fill_log
 from harness import V5
+from harness.auth.deployment import ACCEPTED, BAD_LOGIN
+from harness.auth.nodes import USERS
+from harness.backup import operator
 from harness.cluster import Cluster
 from harness.login import bearer
-from sinks.site import operator
+from harness.releases.archives import FIXTURES, releases_with, three_nodes, unpack
+from harness.sessions import admitted, attempt
+from harness.snapshots import LONG_TOPIC, fill_log
 
 PROTOCOL_LEVEL = 10
 STORES = {"cluster.tar.xz": "redb", "users-cluster.tar.xz": "redb", "replicas.tar.xz": "fjall"}
@@ -42,7 +42,7 @@ def levels(cluster):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: str(archive.relative_to(HERE)))
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: str(archive.relative_to(FIXTURES)))
 def test_a_changed_user_outlasts_a_snapshot_and_a_restart(archive, tmp_path):
     folder = unpack(archive, tmp_path / "nodes")
     settings = {"kind": WithUsers, "absent": 1, "store": STORES[archive.name], "level": "info"}

@@ -3,11 +3,12 @@
 
 import pytest
 
-from cluster.sessions import await_held
-from compatibility import backlog, outbox
-from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
-from crash.backlog import Consumer, checked_rows
-from harness.redis import store_flags
+from compatibility import outbox
+from harness.releases import backlog
+from harness.releases.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.servers.redis import store_flags
+from harness.sessions import await_held
+from harness.traffic.backlog import Consumer, checked_rows
 
 
 @pytest.mark.parametrize("way", ("redb", "fjall", "redis"))

@@ -3,14 +3,14 @@
 
 import lzma
 
-from cluster.sessions import resumed
 from compatibility import bans, tenancy
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release
 from compatibility.content import Content
 from harness import V5
 from harness.backup import corqtt
 from harness.login import log_in
-from harness.redis import store_flags
+from harness.releases.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release
+from harness.servers.redis import store_flags
+from harness.sessions import resumed
 
 
 @each_release("backup.xz", RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)

@@ -5,16 +5,16 @@ import json
 
 import pytest
 
-from cluster.sessions import HASTY, payloads_so_far, resumed
 from compatibility import counters
-from compatibility.archives import RELEASE_0_5, RELEASE_0_6, each_release, releases_with, three_nodes, unpack
-from crash.backlog import await_fact, has_only
 from harness import V5
 from harness.backup import corqtt
-from harness.redis import store_flags
+from harness.releases.archives import RELEASE_0_5, RELEASE_0_6, each_release, releases_with, three_nodes, unpack
+from harness.servers.redis import store_flags
+from harness.sessions import HASTY, payloads_so_far, resumed
+from harness.tenants import await_totals, listeners
+from harness.traffic.backlog import has_only
+from harness.waiting import await_fact
 from harness.wire import opened
-from tenants.site import listeners
-from tenants.test_totals import await_totals
 
 # 0.5.0 stored only the store's allowance, which matters only when the queues exceed the limit.
 WITH_QUEUE_ALLOWANCES = [release for release in releases_with(counters.ARCHIVE) if release != RELEASE_0_5]

@@ -4,11 +4,11 @@
 import pytest
 
 from compatibility import repair
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
 from harness.backup import corqtt
 from harness.broker import ExitedAtStart
 from harness.cluster import Cluster
-from harness.redis import store_flags
+from harness.releases.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.servers.redis import store_flags
 
 # The releases with this fixture also write `SYNCED` and `node.json`.
 pytestmark = each_release(repair.ARCHIVE, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)

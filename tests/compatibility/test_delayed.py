@@ -4,12 +4,12 @@
 import pytest
 
 from compatibility import delayed
-from compatibility.archives import HERE, releases_with, unpack
+from harness.releases.archives import FIXTURES, releases_with, unpack
 
 ARCHIVES = [release / delayed.ARCHIVE for release in releases_with(delayed.ARCHIVE)]
 ARCHIVES.append(pytest.param(delayed.FORMAT_1, marks=pytest.mark.full))
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: str(archive.relative_to(HERE)))
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: str(archive.relative_to(FIXTURES)))
 def test_each_is_published_with_its_properties(archive, tmp_path):
     delayed.verify(unpack(archive, tmp_path / "site"))

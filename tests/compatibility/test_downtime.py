@@ -5,12 +5,12 @@ import time
 
 import pytest
 
-from cluster.sessions import resumed
 from compatibility import downtime
-from compatibility.archives import RELEASE_0_5, RELEASE_0_6, each_release, unpack
 from harness import V5
-from harness.redis import store_flags
-from small.test_clock import DAY
+from harness.faults.clock import DAY
+from harness.releases.archives import RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.servers.redis import store_flags
+from harness.sessions import resumed
 
 
 @pytest.mark.parametrize("store", downtime.STORES)

@@ -5,10 +5,10 @@ import contextlib
 
 import pytest
 
-from compatibility.archives import BEFORE_0_7, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
 from compatibility.events import ARCHIVE, KINDS, STORE, STORY, running
-from events.presence import until
-from harness.receiver import Receiver
+from harness.outputs.presence import until
+from harness.releases.archives import BEFORE_0_7, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.servers.receiver import Receiver
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -4,7 +4,7 @@
 import pytest
 
 from compatibility import fleet
-from compatibility.archives import each_release, unpack
+from harness.releases.archives import each_release, unpack
 
 pytestmark = [pytest.mark.full, each_release(fleet.ARCHIVE)]
 

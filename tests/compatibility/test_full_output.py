@@ -4,7 +4,7 @@
 import pytest
 
 from compatibility import full_output
-from compatibility.archives import each_release, unpack
+from harness.releases.archives import each_release, unpack
 
 
 @pytest.mark.full

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The backlogs of a release's cluster, with those of a node that has left it. tests/kafka sends their records."""
+"""The backlogs of a release's cluster, with those of a node that has left it. test_kafka_buffers.py sends their records."""
 
 from compatibility import handed_over
-from compatibility.archives import SINCE_0_7, each_release, unpack
+from harness.releases.archives import SINCE_0_7, each_release, unpack
 
 
 # CI reads the spools of the later releases in a single broker.

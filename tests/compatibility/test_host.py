@@ -2,7 +2,7 @@
 """A service finds the store and the token keys that a release has stored under another host name."""
 
 from compatibility import host
-from compatibility.archives import RELEASE_0_6, each_release, unpack
+from harness.releases.archives import RELEASE_0_6, each_release, unpack
 
 
 @each_release(host.ARCHIVE, RELEASE_0_6)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """This build works with what `corqtt init` and `corqtt ctl login` of a release have written."""
 
-from compatibility.archives import RELEASE_0_5, RELEASE_0_6, each_release, unpack
 from compatibility.init_folders import ARCHIVE, verify_cluster, verify_single
+from harness.releases.archives import RELEASE_0_5, RELEASE_0_6, each_release, unpack
 
 pytestmark = each_release(ARCHIVE, RELEASE_0_5, RELEASE_0_6)
 

@@ -3,8 +3,8 @@
 
 import pytest
 
-from compatibility.archives import RELEASES
 from compatibility.interface import PARTS, describe, lost, shape
+from harness.releases.archives import RELEASES
 
 # The changelog of 0.7.0 lists these keys. Their defaults depend on other things, and are shown as null.
 EMPTY_DEFAULTS = (

@@ -2,7 +2,7 @@
 """Dead letters and waiting events that a release has stored."""
 
 from compatibility import kafka_letters, letters
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.releases.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
 
 
 @each_release(letters.ARCHIVE, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)

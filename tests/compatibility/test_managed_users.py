@@ -2,7 +2,7 @@
 """The users that a release has managed outlast old copies of their files."""
 
 from compatibility import managed_users
-from compatibility.archives import RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.releases.archives import RELEASE_0_5, RELEASE_0_6, each_release, unpack
 
 pytestmark = each_release(managed_users.ARCHIVE, RELEASE_0_5, RELEASE_0_6)
 

@@ -14,18 +14,19 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from bridges.operator import LETTERS, letters
 from compatibility import events, handed_over
 from compatibility import letters as released_letters
-from compatibility.archives import BEFORE_0_6, BEFORE_0_7, HERE, each_release, three_nodes, unpack
-from compatibility.old_files import await_no_old_files, old_files
+from harness.backup import operator
 from harness.broker import SpawnedBroker
 from harness.login import bearer
 from harness.ports import free_ports
-from harness.receiver import Receiver
-from sinks.site import operator, until
+from harness.problems import LETTERS, letters
+from harness.releases.archives import BEFORE_0_6, BEFORE_0_7, FIXTURES, each_release, three_nodes, unpack
+from harness.releases.old_files import await_no_old_files, old_files
+from harness.servers.receiver import Receiver
+from harness.waiting import until
 
-LISTS = HERE.parent / "events/lists-format-1"
+LISTS = FIXTURES.parent / "events/lists-format-1"
 
 
 @contextlib.contextmanager

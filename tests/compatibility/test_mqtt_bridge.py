@@ -6,13 +6,13 @@ import contextlib
 import pytest
 import yaml
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import await_fact
 from compatibility import mqtt_bridge
-from compatibility.archives import BEFORE_0_7, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.bridges.brokers import bridge, report, rule
 from harness.broker import SpawnedBroker
 from harness.http import Api
-from harness.redis import store_flags
+from harness.releases.archives import BEFORE_0_7, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.servers.redis import store_flags
+from harness.waiting import await_fact
 
 
 @each_release(mqtt_bridge.ARCHIVE, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)

@@ -3,10 +3,10 @@
 
 import shutil
 
-from cluster.keeping import READY_SECONDS
 from compatibility import bans, tenancy
-from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, three_nodes, unpack
 from compatibility.content import Content
+from harness.faults.keeping import READY_SECONDS
+from harness.releases.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, three_nodes, unpack
 
 
 @each_release("replicas.tar.xz", RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)

@@ -2,7 +2,7 @@
 """The filters that a release has rewritten and stored."""
 
 from compatibility import rewriting
-from compatibility.archives import each_release, unpack
+from harness.releases.archives import each_release, unpack
 
 
 @each_release(rewriting.ARCHIVE)

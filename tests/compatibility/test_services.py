@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""HTTP logins and MQTT users that a release has stored. tests/kafka sends its bridge's buffers."""
+"""HTTP logins and MQTT users that a release has stored. test_kafka_buffers.py sends its bridge's buffers."""
 
 from compatibility import services
-from compatibility.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release
+from harness.releases.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release
 
 pytestmark = each_release(services.ARCHIVE, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
 

@@ -4,9 +4,9 @@
 import pytest
 
 from compatibility import shared_groups
-from compatibility.archives import RELEASE_0_6, SINCE_0_7, each_release, unpack
 from harness.backup import corqtt
-from harness.redis import store_flags
+from harness.releases.archives import RELEASE_0_6, SINCE_0_7, each_release, unpack
+from harness.servers.redis import store_flags
 
 each_backlog = each_release(shared_groups.ARCHIVE, RELEASE_0_6)
 

@@ -3,9 +3,9 @@
 
 import contextlib
 
-from auth.databases import Postgres
 from compatibility import sink
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.releases.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.servers.databases import Postgres
 
 
 @each_release(sink.ARCHIVE, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)

@@ -2,7 +2,7 @@
 """The sessions that a release has stored for several auth sources."""
 
 from compatibility import sources
-from compatibility.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
+from harness.releases.archives import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, each_release, unpack
 
 
 @each_release(sources.ARCHIVE, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)

@@ -7,9 +7,13 @@ import subprocess
 
 import pytest
 
-from cluster.sessions import await_held
 from compatibility import bans, tenancy, wills
-from compatibility.archives import (
+from compatibility.content import Content
+from harness import DEADLINE
+from harness.broker import binary
+from harness.cluster import get
+from harness.login import log_in
+from harness.releases.archives import (
     BEFORE_0_3,
     RELEASE_0_3,
     RELEASE_0_4,
@@ -20,12 +24,8 @@ from compatibility.archives import (
     three_nodes,
     unpack,
 )
-from compatibility.content import Content
-from harness import DEADLINE
-from harness.broker import binary
-from harness.cluster import get
-from harness.login import log_in
-from harness.redis import Redis, store_flags
+from harness.servers.redis import Redis, store_flags
+from harness.sessions import await_held
 
 ENGINES = ("redb", "fjall")
 

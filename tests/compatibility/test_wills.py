@@ -4,7 +4,7 @@
 import pytest
 
 from compatibility import wills
-from compatibility.archives import SINCE_0_7, each_release, unpack
+from harness.releases.archives import SINCE_0_7, each_release, unpack
 
 
 @pytest.mark.full

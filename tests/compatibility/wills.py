@@ -8,18 +8,16 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from cluster.sessions import admitted, leave
-from cluster.test_departure import order
-from cluster.test_held_wills import CLEAN, await_end, await_replicated, await_superseded, await_wills_left, device
-from cluster.test_presence import await_retained
-from compatibility.archives import BEFORE_0_6, ClusterApart, three_nodes
-from compatibility.snapshots import LONG_TOPIC, fill_log
 from harness import V5
-from harness.backup import corqtt
+from harness.backup import corqtt, operator
 from harness.broker import SpawnedBroker
-from harness.redis import store_flags
+from harness.cluster import order
+from harness.releases.archives import BEFORE_0_6, ClusterApart, three_nodes
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, leave
+from harness.snapshots import LONG_TOPIC, fill_log
+from harness.traffic.wills import CLEAN, await_end, await_replicated, await_retained, await_superseded, await_wills_left, device
 from harness.wire import Wire
-from sinks.site import operator
 
 ARCHIVE = "deferred-wills.tar.xz"
 # In that archive, from 0.7.0 on.

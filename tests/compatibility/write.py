@@ -18,11 +18,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from cluster.sessions import HASTY, admitted, attempt, await_held
-from cluster.testbed import running
 from compatibility import (
-    archives,
-    backlog,
     bans,
     counters,
     delayed,
@@ -49,17 +45,20 @@ from compatibility import (
     tenancy,
     wills,
 )
-from compatibility.archives import ClusterApart
-from compatibility.content import BANNED, FOREVER, Content
-from compatibility.snapshots import fill_log
+from compatibility.content import FOREVER, Content
 from harness import V5, Deadline
 from harness.backup import Operator, has_moving_session
 from harness.broker import SpawnedBroker, binary
+from harness.cluster import running
 from harness.http import Api
 from harness.login import first_login
-from harness.redis import Redis, store_flags
+from harness.releases import archives, backlog
+from harness.releases.archives import ClusterApart
+from harness.servers.redis import Redis, store_flags
+from harness.sessions import BANNED, HASTY, admitted, attempt, await_held
+from harness.snapshots import fill_log
+from harness.traffic.backups import keep_moving
 from harness.wire import persistent
-from stores.traffic import keep_moving
 
 
 def write_content(prefix: str, nodes: Sequence[SpawnedBroker]) -> tuple[Content, Content]:
@@ -163,7 +162,7 @@ ARCHIVES: dict[str, Callable[[Path], None]] = {
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", help="names the folder of the fixtures")
-    release = archives.HERE / parser.parse_args().commit
+    release = archives.FIXTURES / parser.parse_args().commit
     if release in archives.RELEASES:
         parser.error(f"{release} has its fixtures already")
     release.mkdir(exist_ok=True)

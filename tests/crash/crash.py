@@ -33,12 +33,24 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from crash.backlog import SMALL_PAGES
-from crash.clients import Group, Last, Leaver, Newcomer, Publisher, Quitter, Reader, Retainer, Subscriber, Testator
-from crash.power import Power
 from harness import V5, V311
 from harness.broker import ExitedAtStart, SpawnedBroker, binary
-from harness.redis import Redis, store_flags
+from harness.faults.power import Power
+from harness.servers.redis import Redis, store_flags
+from harness.traffic.backlog import SMALL_PAGES
+from harness.traffic.clients import (
+    Group,
+    Last,
+    Leaver,
+    Newcomer,
+    Publisher,
+    Quitter,
+    Reader,
+    Retainer,
+    Subscriber,
+    Testator,
+    acknowledged_by,
+)
 
 # a client that is mostly away must not lose what its queue has no room for
 CONF = "mqtt:\n  limits:\n    queue-messages: 0\n    queue-bytes: 0\n"
@@ -119,10 +131,6 @@ class Result:
 
     def is_clean(self):
         return self.hits != 0 and not self.broken()
-
-
-def acknowledged_by(publishers):
-    return set().union(*(each.acknowledged for each in publishers))
 
 
 def judge(result, publishers, subscribers, settled, crashes=(), rejects=False):

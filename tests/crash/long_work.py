@@ -14,20 +14,19 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from compatibility import backlog as released
-from compatibility.archives import FORMAT_3
-from crash.backlog import SMALL_PAGES, Consumer, Producer, await_fact, checked_rows, has_only
 from crash.crash import LONG_STEPS, Result
-from crash.power import Power
 from harness import V5
 from harness.backup import corqtt
 from harness.broker import ExitedAtStart, SpawnedBroker
-from harness.redis import Redis, store_flags
+from harness.faults.power import Power
+from harness.releases import backlog as released
+from harness.releases.archives import FORMAT_3
+from harness.servers.redis import Redis, store_flags
+from harness.traffic.backlog import ENDED_MEMBER, SMALL_PAGES, Consumer, Producer, checked_rows, has_only
+from harness.waiting import await_fact
 from harness.wire import Wire, connect, persistent
 
 MESSAGES = 300
-# A dump from before groups had backlogs. The queue of an ended member is being passed on to the offline member "other".
-ENDED_MEMBER = Path(__file__).with_name("ended-member.xz")
 
 
 class Round:

@@ -10,12 +10,12 @@ import selectors
 import time
 from types import SimpleNamespace
 
-from crash.clients import Publisher, Subscriber
-from crash.crash import CONF, DRAIN_SECONDS, Result, acknowledged_by, judge
+from crash.crash import CONF, DRAIN_SECONDS, Result, judge
 from harness import V5, V311
 from harness.broker import SpawnedBroker
-from harness.redis import Redis, store_flags
-from hostile.stage import witnessed
+from harness.servers.redis import Redis, store_flags
+from harness.traffic.clients import Publisher, Subscriber, acknowledged_by
+from harness.traffic.witness import witnessed
 
 BEFORE_SECONDS, AFTER_SECONDS = 3, 5
 RETRY_SECONDS = 0.5

@@ -4,7 +4,7 @@
 import pytest
 
 from harness import V5, unique
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
 from harness.wire import PUBACK, PUBREC, Wire, ack, persistent, publish, will_of
 
 # one of so many is for another shard

@@ -4,7 +4,7 @@
 import pytest
 
 from harness import V5, V311
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
 from harness.wire import Wire, connect, persistent
 
 

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from harness.damage import HARMS, harm
+from harness.faults.damage import HARMS, harm
 
 FJALL = {
     "journal": r"fjall/\d+\.jnl",

@@ -9,16 +9,16 @@ import time
 
 import pytest
 
-from cluster.sessions import UNAVAILABLE, asking, is_unanswered, throughout
-from cluster.testbed import running
-from compatibility.snapshots import fill_log
 from damage import kinds
-from damage.load import EVENTS, HEALING_SECONDS, LIMITS, scrub, send, store_queues, take_queue
 from damage.test_single import offline
 from harness import DEADLINE, V5, Deadline
 from harness.broker import ExitedAtStart
-from harness.damage import flip
-from harness.redis import store_flags
+from harness.cluster import running
+from harness.faults.damage import flip
+from harness.faults.scrubbing import EVENTS, HEALING_SECONDS, LIMITS, scrub, send, store_queues, take_queue
+from harness.servers.redis import store_flags
+from harness.sessions import UNAVAILABLE, asking, is_unanswered, throughout
+from harness.snapshots import fill_log
 from harness.wire import CONNACK, Wire, connect, persistent
 
 SESSIONS, MESSAGES = 2, 1500

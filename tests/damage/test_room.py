@@ -11,16 +11,16 @@ import time
 import pytest
 import yaml
 
-from cluster.losses import fill
-from cluster.sessions import admitted, resumed, sleeper
-from damage.load import LIMITS, store_queues
 from harness import V5, Deadline
 from harness.backup import corqtt
 from harness.broker import resident_bytes
-from harness.redis import store_flags
-from harness.slow_disk import preload
+from harness.faults.losses import fill
+from harness.faults.scrubbing import LIMITS, store_queues
+from harness.faults.slow_disk import preload
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, resumed, sleeper
+from harness.traffic.backups import number_of
 from harness.wire import opened, properties
-from stores.traffic import number_of
 
 MIB = 1 << 20
 BODY = random.Random(1).randbytes(MIB // 16)

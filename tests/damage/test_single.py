@@ -9,11 +9,11 @@ import pytest
 import yaml
 
 from damage import kinds
-from damage.load import EVENTS, LIMITS, own_scrub, scrub, send, store_queues, take_queue, write_filler
 from harness import DEADLINE, Deadline
 from harness.broker import SpawnedBroker, binary
 from harness.cluster import Cluster, get
-from harness.redis import store_flags
+from harness.faults.scrubbing import EVENTS, LIMITS, own_scrub, scrub, send, store_queues, take_queue, write_filler
+from harness.servers.redis import store_flags
 
 SESSIONS, MESSAGES = 6, 800
 QUICK = {"fjall-table-flip-stopped", "fjall-blob-zero-running", "fjall-journal-truncate-stopped", "redb-file-zero-running"}

@@ -7,11 +7,12 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from auth.deployment import ACCEPTED, Deployment, User, eventually, may_publish
-from auth.sources import BOTH, READ, SOURCES, UsersFile
 from dashboard.steps import confirm, fill, forget_refusals, press, row, visit
 from dashboard.tree import log_in, operators
 from harness import login
+from harness.auth.deployment import ACCEPTED, Deployment, User, may_publish
+from harness.auth.sources import BOTH, READ, SOURCES, UsersFile
+from harness.waiting import await_fact
 
 ADMINISTRATIVE_ACTION, BANNED = 0x98, 0x8A
 BANS = "/api/v1/bans"
@@ -97,7 +98,7 @@ def test_users_and_rules_are_added_changed_and_deleted(page, site, api, console)
     assert may_publish(client, "pumps/1")
     assert not may_publish(site.connect(valve), "pumps/1")
     confirm(page, row(page, "Rules", "pumps/#"), "Delete")
-    eventually(lambda: not may_publish(client, "pumps/1"), "the rule is gone")
+    await_fact(lambda: not may_publish(client, "pumps/1"), "the rule is gone")
 
     visit(page, site.broker, "auth")
     confirm(page, row(page, "MQTT users", "pump"), "Delete")

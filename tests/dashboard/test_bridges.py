@@ -6,9 +6,9 @@ import socket
 import yaml
 from playwright.sync_api import expect
 
-from bridges.brokers import bridge, rule
-from bridges.testbed import Bed
 from dashboard.steps import first_login, row, visit
+from harness.bridges.brokers import bridge, rule
+from harness.bridges.testbed import Bed
 
 
 def test_a_bridge_shows_its_state_queue_and_error(page, tmp_path):

@@ -7,18 +7,18 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from api.plant import Devices, publish_numbered, settings
-from api.routes import eventually
-from bridges.brokers import bridge, rule
-from bridges.unruly import REFUSE, Remote
-from cluster.sessions import leave
-from cluster.testbed import running
 from dashboard.steps import fill, press, visit
 from dashboard.tour import Tour
 from dashboard.tree import operators
+from harness.auth.plant import Devices, publish_numbered, settings
+from harness.bridges.brokers import bridge, rule
+from harness.bridges.unruly import REFUSE, Remote
 from harness.broker import ROOT
+from harness.cluster import running
 from harness.login import PASSWORD, bearer
-from harness.receiver import Receiver
+from harness.servers.receiver import Receiver
+from harness.sessions import leave
+from harness.waiting import until
 from harness.wire import PUBLISH, properties
 
 SOURCES = ROOT / "src/dashboard/src"
@@ -61,7 +61,7 @@ def stock(devices, node, api):
     publish_numbered(publisher, "plant/jobs", 15)
     for topic in ("refused", "refused", "refused", "live", *(f"kept/{number}" for number in range(25))):
         publisher.publish(f"plant/{topic}", b"0", qos=1, retain=True)
-    eventually(lambda: api.get("/api/v1/dead-letters"), lambda sources: sum(of["count"] for of in sources) == 3, "dead letters")
+    until(lambda: api.get("/api/v1/dead-letters"), lambda sources: sum(of["count"] for of in sources) == 3, "dead letters")
     return publisher, trace
 
 

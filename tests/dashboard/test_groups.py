@@ -8,9 +8,9 @@ import pytest
 from playwright.sync_api import expect
 
 from dashboard.steps import MARKUP, confirm, expect_no_markup, first_login, forget_refusals, press, row, visit
-from groups.crew import HANGS, Crew
 from harness import login
 from harness.site import Site
+from harness.traffic.crew import HANGS, Crew
 
 
 @pytest.mark.parametrize("node_count", [1, pytest.param(3, marks=pytest.mark.full)])

@@ -6,12 +6,11 @@ import contextlib
 import pytest
 from playwright.sync_api import expect
 
-from cluster.sessions import HASTY, await_adoption, sleeper
-from cluster.testbed import running
 from dashboard.steps import confirm, fill, forget_refusals, press, row, visit
 from dashboard.tree import log_in, operators
 from harness import login
-from harness.cluster import is_ready
+from harness.cluster import is_ready, running
+from harness.sessions import HASTY, await_adoption, sleeper
 
 pytestmark = pytest.mark.full
 

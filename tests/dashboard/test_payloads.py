@@ -8,12 +8,12 @@ import pytest
 import yaml
 from playwright.sync_api import expect
 
-from bridges.brokers import bridge, rule
-from bridges.unruly import REFUSE, Remote
-from cluster.sessions import leave
 from dashboard.steps import press, row, visit
 from dashboard.tree import log_in, operators
 from harness import V5
+from harness.bridges.brokers import bridge, rule
+from harness.bridges.unruly import REFUSE, Remote
+from harness.sessions import leave
 from harness.wire import PUBLISH, opened, persistent
 
 LARGE = json.dumps({"lines": "x" * 22 * 1024, "total": 42}).encode()

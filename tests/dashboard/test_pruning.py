@@ -4,13 +4,13 @@
 import pytest
 from playwright.sync_api import expect
 
-from cluster.churn import publish_all
-from cluster.faults import leader
-from cluster.sessions import leave, sleeper
-from cluster.testbed import running
 from dashboard.steps import MARKUP, fill, first_login, press, row, visit
 from dashboard.tree import log_in, operators
 from harness import V5
+from harness.cluster import running
+from harness.faults.nodes import leader
+from harness.sessions import leave, sleeper
+from harness.traffic.churn import publish_all
 from harness.wire import opened, persistent
 
 

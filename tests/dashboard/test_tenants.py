@@ -9,8 +9,8 @@ from playwright.sync_api import expect
 
 from dashboard.steps import confirm, fill, first_login, forget_refusals, press, row, visit
 from harness.http import Api
-from sinks.servers import Version2
-from tenants.site import ADMINISTRATIVE_ACTION, QUOTA_EXCEEDED, Clients, listeners, put
+from harness.servers.sink_databases import Version2
+from harness.tenants import ADMINISTRATIVE_ACTION, QUOTA_EXCEEDED, Clients, listeners, put
 
 
 def test_a_tenant_from_its_creation_to_its_deletion(page, spawn):

@@ -15,8 +15,8 @@ from harness import V5, Deadline
 from harness.cluster import Cluster
 from harness.http import Api
 from harness.ports import free_ports
+from harness.tenants import Clients, listeners, put
 from harness.wire import opened, publish
-from tenants.site import Clients, listeners, put
 
 LISTING = "**/api/v1/mqtt/retained?*"
 

@@ -7,10 +7,10 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from api.plant import Devices, publish_numbered, refused_subscription, settings
-from cluster.sessions import leave
-from cluster.testbed import running
 from dashboard.steps import MARKUP, confirm, expect_no_markup, fill, first_login, press, row, visit
+from harness.auth.plant import Devices, publish_numbered, refused_subscription, settings
+from harness.cluster import running
+from harness.sessions import leave
 
 CAUSES = {
     "denied": r'3 messages for it dropped: denied.*"plant/keys/secret".*plant/keys/# \(deny\)',

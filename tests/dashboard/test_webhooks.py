@@ -5,12 +5,12 @@ import contextlib
 
 from playwright.sync_api import expect
 
-from bridges.brokers import bridge, rule
-from bridges.operator import await_problem
-from bridges.unruly import REFUSE, Remote
-from cluster.testbed import client, running
 from dashboard.steps import MARKUP, expect_no_markup, first_login, press, row, visit
-from harness.receiver import Receiver
+from harness.bridges.brokers import bridge, rule
+from harness.bridges.unruly import REFUSE, Remote
+from harness.cluster import client, running
+from harness.problems import await_problem
+from harness.servers.receiver import Receiver
 from harness.wire import CONNECT, PUBLISH
 
 

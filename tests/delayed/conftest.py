@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sites of tests/outputs: a single broker or three nodes, with two shards and a listener for each tenant."""
+"""The sites of the outputs' tests: a single broker or three nodes, with two shards and a listener for each tenant."""
 
 import pytest
 
-from outputs.conftest import new_output, new_site, stack
+from harness.outputs.fixtures import new_output, new_site, stack
 
 __all__ = ["new_output", "new_site", "stack"]
 

@@ -7,16 +7,16 @@ import time
 
 import pytest
 
-from api.routes import eventually
-from cluster.sessions import await_adoption, payloads_so_far, resumed, sleeper
-from delayed.schedule import DAY, PUBLISHED, ROUTE, WAITING, await_waiting, listed, schedule, seconds_of
 from harness import LARGE_DEADLINE, V5
 from harness.client import World
+from harness.faults.clock import STEP, Machine
+from harness.faults.disks import needs_root
 from harness.login import bearer
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import await_adoption, payloads_so_far, resumed, sleeper
+from harness.traffic.delayed import DAY, PUBLISHED, ROUTE, WAITING, await_waiting, listed, schedule, seconds_of
+from harness.waiting import until
 from harness.wire import opened, persistent
-from small.disks import needs_root
-from small.test_clock import STEP, Machine
 
 pytestmark = pytest.mark.full
 
@@ -112,7 +112,7 @@ def test_what_became_due_during_a_stop_comes_in_order_with_other_shards(spawn, t
     broker.stop()
     time.sleep(5.5)
     broker = spawn(arguments=flags, shards=1)
-    eventually(lambda: broker.metric(PUBLISHED), (3).__eq__, "all are published")
+    until(lambda: broker.metric(PUBLISHED), (3).__eq__, "all are published")
     assert payloads_so_far(resumed(broker, V5, name), opened(broker)[0], "job", 1) == payloads
 
 

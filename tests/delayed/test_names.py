@@ -4,10 +4,10 @@
 import pytest
 import yaml
 
-from auth.test_publisher_names import CLIENT_ID, FORGED, OF_ANN, OWN, NamedUsers, forged, names
-from delayed.schedule import ROUTE
+from harness.auth.publisher_names import CLIENT_ID, FORGED, OF_ANN, OWN, NamedUsers, forged, names
 from harness.broker import ExitedAtStart
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.traffic.delayed import ROUTE
 from harness.transport import listener
 
 OLD = 1

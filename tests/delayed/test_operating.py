@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from api.routes import eventually
-from cluster.sessions import payloads_so_far, resumed, sleeper
-from delayed.schedule import DAY, PUBLISHED, ROUTE, await_waiting, listed, offer, schedule, seconds_of, total
 from harness import V5
-from sinks.site import operator
-from tenants.site import QUOTA_EXCEEDED, door, put
+from harness.backup import operator
+from harness.sessions import payloads_so_far, resumed, sleeper
+from harness.tenants import QUOTA_EXCEEDED, door, put
+from harness.traffic.delayed import DAY, PUBLISHED, ROUTE, await_waiting, listed, offer, schedule, seconds_of, total
+from harness.waiting import until
 
 
 def test_ctl_lists_in_the_order_of_time_and_cancels(site):
@@ -29,7 +29,7 @@ def test_ctl_lists_in_the_order_of_time_and_cancels(site):
     assert "the first 1; 4 wait in all" in ctl.run("delayed", "-n1").stderr
     assert f"2 delayed messages, of which the last is due at {rows[2]['due_at']}" in ctl.run("why", "lamp", status=None).stdout
     assert {client["id"] for client in ctl.json("clients")} == {"lamp", "door"}
-    eventually(lambda: sum(node["sessions"] for node in ctl.json("status", status=None)["nodes"]), (2).__eq__, "only clients count")
+    until(lambda: sum(node["sessions"] for node in ctl.json("status", status=None)["nodes"]), (2).__eq__, "only clients count")
 
     ctl.run("delayed", "--cancel", status=2)
     assert "this cancels 2 delayed messages" in ctl.run("delayed", "--client=lamp", "--cancel", status=6).stderr

@@ -6,15 +6,15 @@ import time
 import pytest
 import yaml
 
-from cluster.sessions import admitted, payloads_so_far, resumed, sleeper
-from delayed.schedule import DAY, PUBLISHED, WAITING, await_waiting, listed, offer, schedule, total
 from harness import V5, V311
 from harness.client import World
 from harness.http import Api
+from harness.outputs.kinds import ROOT
+from harness.outputs.site import payload_of
+from harness.sessions import admitted, payloads_so_far, resumed, sleeper
+from harness.tenants import NOT_AUTHORIZED, QUOTA_EXCEEDED
+from harness.traffic.delayed import DAY, PUBLISHED, WAITING, await_waiting, listed, offer, schedule, total
 from harness.wire import CONNACK, Wire, connect, opened, properties, publish, will_of
-from outputs.kinds import ROOT
-from outputs.site import payload_of
-from tenants.site import NOT_AUTHORIZED, QUOTA_EXCEEDED
 
 TOPIC_NAME_INVALID = 0x90
 MIB = 1 << 20

@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
-from deploy.containers import Container
 from harness import DEADLINE
+from harness.containers import Container
 from harness.namespaces import Namespaces
 
 PLACES = 6

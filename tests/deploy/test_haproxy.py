@@ -6,10 +6,10 @@ import time
 
 import pytest
 
-from deploy.balancer import CLIENT_ADDRESS, Balancer
 from harness import Deadline
 from harness.cluster import DEFAULT_DRAIN_DELAY, Cluster
 from harness.http import Api
+from harness.servers.balancer import CLIENT_ADDRESS, Balancer
 from harness.transport import listener
 from harness.wire import DISCONNECT
 

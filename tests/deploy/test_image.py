@@ -7,8 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from deploy.containers import DOCKERFILE, Image
 from harness.broker import ROOT
+from harness.containers import DOCKERFILE, Image
 
 LOGIN = ("-u", "ann", "-P", "secret")
 

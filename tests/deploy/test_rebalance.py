@@ -11,14 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.sessions import admitted, payloads_so_far
 from deploy.balanced import BalancedCluster
-from deploy.balancer import Balancer
 from deploy.fleet import Fleet
 from harness import DEADLINE, V5, V311, Deadline
 from harness.backup import url
 from harness.cluster import Cluster
 from harness.ctl import Ctl
+from harness.servers.balancer import Balancer
+from harness.sessions import admitted, payloads_so_far
 from harness.wire import Wire, connect, opened, persistent
 
 DRAIN_SECONDS = 30

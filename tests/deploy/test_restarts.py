@@ -10,12 +10,12 @@ from pathlib import Path
 import paho.mqtt.client as paho
 import pytest
 
-from applications.programs import Program
 from deploy.balanced import BalancedCluster
-from deploy.balancer import Balancer
 from harness import V5, V311, Deadline, unique
 from harness.broker import TARGET
 from harness.cluster import DEFAULT_DRAIN_DELAY
+from harness.program import Program
+from harness.servers.balancer import Balancer
 from harness.transport import LOOPBACK
 from harness.wire import opened
 

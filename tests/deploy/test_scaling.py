@@ -12,7 +12,7 @@ import pytest
 from deploy.chart import Release, terminate
 from deploy.conftest import PLACES
 from deploy.nodes import ask, await_one_cluster, foundings, log_in_as_admin, members
-from harness.redis import Redis
+from harness.servers.redis import Redis
 
 SESSIONS_PER_POD = 2
 # `helm template` would generate another cluster secret for each release.

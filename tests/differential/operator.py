@@ -8,7 +8,6 @@ import types
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from deploy.balancer import Balancer
 from differential.brokers import SHARDS
 from differential.scenario import Checkpoint, Crash, Drain, Restart
 from harness import DEADLINE, Deadline
@@ -16,6 +15,7 @@ from harness.backup import url
 from harness.cluster import DEFAULT_DRAIN_DELAY, Cluster
 from harness.ctl import Ctl
 from harness.http import Api
+from harness.servers.balancer import Balancer
 from harness.transport import LOOPBACK, Endpoint, listener
 
 # Seconds. It is the one timeout that is not the default: a seed has to wait for the wills that it defers.

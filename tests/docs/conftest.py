@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from docs.checkout import Checkout, NoPrivateNetworkError, private_network
-from docs.examples import RAN
-from docs.site import Production
+from harness.manual.checkout import Checkout, NoPrivateNetworkError, private_network
+from harness.manual.examples import RAN
+from harness.manual.production import Production
 
 
 @pytest.fixture(autouse=True)

@@ -4,10 +4,10 @@
 import contextlib
 import shutil
 
-from auth.databases import Postgres
-from docs.examples import Examples, forwarded
 from harness import Deadline
 from harness.certificates import authority
+from harness.manual.examples import Examples, forwarded
+from harness.servers.databases import Postgres
 
 LOGIN = Examples("dashboard.md")
 WITH_SETTINGS = "corqtt --conf=corqtt.yml"

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Makes the generated pages of the manual from the binary, the alert rules and the table of causes; see scripts/reference.sh."""
 
-import contextlib
 import re
 import subprocess
 import tempfile
@@ -11,14 +10,11 @@ from pathlib import Path
 
 import yaml
 
-from bridges.brokers import bridge, rule
 from harness import DEADLINE, Deadline
-from harness.broker import ROOT, Broker, binary
-from harness.cluster import Cluster
+from harness.broker import ROOT, binary
+from harness.everything import node_with_everything
 from harness.http import Api
-from harness.login import bearer, dashboard_command
-from harness.ports import free_ports
-from harness.transport import listener
+from harness.login import bearer
 
 # Title, and the pattern of a name without `corqtt_`. The first match counts.
 METRIC_GROUPS = {
@@ -103,31 +99,6 @@ def subcommands(command: str) -> Iterator[tuple[str, str, str]]:
         flags = entries(printed(f"{path} -h"), "Arguments", "Options")
         yield code([path.removeprefix("ctl ")]), about, "<br>".join(f"`{flag}` {text}".strip() for flag, text in flags)
         yield from subcommands(path)
-
-
-@contextlib.contextmanager
-def node_with_everything(directory: Path) -> Iterator[tuple[Broker, dict[str, str]]]:
-    """A node with a peer and with each feature that has metrics, and a token for each role."""
-    tokens = {role: dashboard_command("token", directory / "tokens", role, f"--role={role}") for role in ("admin", "metrics")}
-    (directory / "users.yml").write_text("users: {}\n")
-    options = {"brokers": [f"127.0.0.1:{free_ports(1)[0]}"], "topic": "t", "async": True}
-    (directory / "bridge.yml").write_text(yaml.safe_dump({"kafka-options": options, "buffer": {"disk-bytes": 0}}))
-    more = {
-        "bridge-way": 1,
-        "bridge-path": str(directory / "bridge.yml"),
-        "auth": {"way": 1, "datasource": "file", "conf-path": str(directory / "users.yml")},
-        "dashboard": {"tokens-file": str(directory / "tokens"), "require-login": True},
-        "events": {"webhooks": [{"name": "backend", "url": f"http://127.0.0.1:{free_ports(1)[0]}"}]},
-    }
-    mqtt = {"bridges": [bridge(free_ports(1)[0], rule("a"))], "shared": {"declared": [{"group": "g", "filter": "jobs"}]}}
-    cluster = Cluster(2, directory=directory, at_once=True, mqtt=mqtt, more=more, listeners=[("tls", listener("tls"))])
-    try:
-        cluster.await_ready()
-        node = cluster.nodes[0]
-        bearer(node, tokens["admin"]).request("PUT", "/api/v1/tenants/acme", {"quotas": {"connections": 1}}).expect(200)
-        yield node, tokens
-    finally:
-        cluster.kill()
 
 
 def routes(api: Api) -> list[str]:

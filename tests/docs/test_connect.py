@@ -11,11 +11,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from docs.examples import Examples, forwarded, matches
 from docs.prerequisites import WITH_SETTINGS, check, log_in, start_postgres, supply
 from harness import Deadline
-from harness.kafka import Kafka
-from harness.receiver import Receiver
+from harness.manual.examples import Examples, forwarded, matches
+from harness.servers.kafka import Kafka
+from harness.servers.receiver import Receiver
 
 OUTPUTS = Examples("outputs.md")
 WORKERS = Examples("workers.md")

@@ -3,9 +3,9 @@
 
 import re
 
-from docs.examples import Examples
 from harness import Deadline
 from harness.broker import ROOT
+from harness.manual.examples import Examples
 
 DASHBOARD = Examples("dashboard.md")
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from docs.examples import Examples
 from docs.prerequisites import WITH_SETTINGS, log_in
+from harness.manual.examples import Examples
 
 WORKERS = Examples("workers.md")
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from docs.examples import DECLARED, Examples, forwarded, matches
 from harness.broker import ROOT
-from harness.redis import Redis
+from harness.manual.examples import DECLARED, Examples, forwarded, matches
+from harness.servers.redis import Redis
 
 INDEX = (ROOT / "docs/README.md").read_text()
 TASK_PAGES = re.findall(r"^\| \[.*?\]\((.*?)\)", INDEX[INDEX.index("## Start\n") : INDEX.index("## Reference\n")], re.MULTILINE)

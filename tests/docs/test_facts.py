@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from docs.pages import Page, page_paths
 from harness.broker import ROOT
 from harness.http import Api
+from harness.manual.pages import Page, page_paths
 
 INDEX = ROOT / "docs/README.md"
 INTERNALS = ROOT / "docs/internals"

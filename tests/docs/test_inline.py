@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from docs.examples import Examples
 from docs.test_examples import TASK_PAGES
 from harness import Deadline
 from harness.broker import ROOT
+from harness.manual.examples import Examples
 
 PROGRAM = re.compile(
     r"(corqtt|cargo|curl|docker|dpkg|helm|journalctl|kill|kubectl|mosquitto_\w+|openssl|python3|sha256sum|source|sudo|systemctl) "

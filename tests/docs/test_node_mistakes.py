@@ -9,10 +9,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from api.routes import eventually
-from cluster.faults import FAKETIME
-from docs.site import PRODUCTION
 from harness import DEADLINE, Deadline
+from harness.faults.clock import FAKETIME
+from harness.manual.production import PRODUCTION
+from harness.waiting import until
 
 pytestmark = pytest.mark.full
 # a port is named after 12 s
@@ -32,7 +32,7 @@ def block_gossip(site, number):
 def log_in_at(site, number):
     """Makes `ctl` ask that node, whatever its state."""
     login = f"corqtt ctl login --url https://10.0.0.{number}:8080 --ca-cert site/ca.pem < site/admin.password"
-    eventually(lambda: site.run(f"rm -rf .config; {login} || true"), lambda said: "logged in" in said, "the node has started")
+    until(lambda: site.run(f"rm -rf .config; {login} || true"), lambda said: "logged in" in said, "the node has started")
 
 
 def await_words(site, command, words):
@@ -66,7 +66,7 @@ def test_a_node_restarts_behind_a_firewall_that_blocks_its_peer_port(site):
     site.await_problem("c03: it does not answer: .*the peer-port of c03 cannot be reached at UDP 10.0.0.3:17946", seconds=SECONDS)
     site.await_problem("c02: the peer-port of c03 .*; open the UDP peer-port")
     await_words(site, "status --url https://10.0.0.3:8080", "peer-port")
-    eventually(lambda: site.run(READY), lambda body: "open the UDP peer-port" in body, "/readyz names the port")
+    until(lambda: site.run(READY), lambda body: "open the UDP peer-port" in body, "/readyz names the port")
     site.run_on(3, "nft flush chain inet cut in")
     site.run(f"corqtt ctl status --wait --timeout={SECONDS:.0f}s")
 
@@ -133,7 +133,7 @@ def test_a_file_is_edited_on_one_node_and_not_reloaded(site):
     site.edit(site.root(2) / "etc/corqtt/cluster.yml", "mqtt: {limits: {publish-rate: 10}}")
     site.run_on(2, "openssl rand -hex 32 >> /etc/corqtt/cluster-secret")
     changed = r"c02: its files have changed in mqtt\.limits\.publish-rate, the cluster secret, .*corqtt ctl reload"
-    eventually(lambda: site.run("corqtt ctl status || true"), re.compile(changed).search, "the change is named")
+    until(lambda: site.run("corqtt ctl status || true"), re.compile(changed).search, "the change is named")
     site.await_problem(changed, seconds=DEADLINE + 20)
     site.run("corqtt ctl reload", status=1)
     site.await_problem(r"c02: it differs from c01, c03 in .*publish-rate", seconds=DEADLINE + 25)

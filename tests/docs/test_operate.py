@@ -7,11 +7,11 @@ import signal
 
 import pytest
 
-from deploy.containers import Container
-from docs.checkout import PATH
-from docs.examples import Examples, Terminal
-from docs.site import MESSAGES
 from harness import Deadline
+from harness.containers import Container
+from harness.manual.checkout import PATH
+from harness.manual.examples import Examples, Terminal
+from harness.manual.production import MESSAGES
 from harness.namespaces import Namespaces
 
 TROUBLESHOOTING, OPERATIONS = Examples("troubleshooting.md"), Examples("operations.md")

@@ -3,9 +3,9 @@
 
 import pytest
 
-from crash.table import LOSSES, cells
-from docs.pages import Page, page_paths
 from harness.broker import ROOT
+from harness.manual.losses import LOSSES, cells
+from harness.manual.pages import Page, page_paths
 
 PATHS = page_paths(ROOT)
 

@@ -6,10 +6,10 @@ import shutil
 
 import pytest
 
-from docs.examples import Examples
-from docs.site import OPERATIONS
 from harness import DEADLINE, Deadline
 from harness.broker import ROOT
+from harness.manual.examples import Examples
+from harness.manual.production import OPERATIONS
 
 BALANCER, MONITORING, BACKUP = Examples("load-balancer.md"), Examples("monitoring.md"), Examples("backup.md")
 (RESET,) = Examples("dashboard.md")["passwd /etc/corqtt/users/dashboard.json"]

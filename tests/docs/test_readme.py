@@ -4,8 +4,8 @@
 import os
 import tomllib
 
-from docs.examples import Examples
 from harness.broker import ROOT
+from harness.manual.examples import Examples
 
 README = Examples("../README.md")
 TEST_SCRIPT = "scripts/test.sh"

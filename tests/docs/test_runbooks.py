@@ -8,9 +8,9 @@ import socket
 
 import pytest
 
-from docs.examples import Examples
-from docs.site import OPERATORS, PRODUCTION
 from harness import DEADLINE, V5, Deadline
+from harness.manual.examples import Examples
+from harness.manual.production import OPERATORS, PRODUCTION
 from harness.wire import CONNACK, Wire, connect
 
 RUNBOOKS, CLUSTER = Examples("operations.md"), Examples("cluster.md")

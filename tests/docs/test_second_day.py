@@ -7,8 +7,8 @@ import socket
 
 import pytest
 
-from docs.site import OPERATIONS, OPERATORS, PRODUCTION
 from harness import DEADLINE, Deadline
+from harness.manual.production import OPERATIONS, OPERATORS, PRODUCTION
 
 COPY_C03 = PRODUCTION[1].replace("in 1 2 3", "in 3")
 DELIVER = OPERATIONS["Change the settings of all nodes"]

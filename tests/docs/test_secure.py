@@ -9,11 +9,11 @@ import json
 import pytest
 from paho.mqtt.client import MQTTv5
 
-from auth.service import Reply, Service
 from docs.devices import Device
-from docs.examples import Examples, forwarded
 from docs.prerequisites import LOGIN, WITH_SETTINGS, check, log_in, start_postgres, supply
-from harness.redis import Redis
+from harness.manual.examples import Examples, forwarded
+from harness.servers.redis import Redis
+from harness.servers.service import Reply, Service
 
 LISTENERS = Examples("listeners.md")
 ACCESS = Examples("access.md")

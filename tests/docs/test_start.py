@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from docs.examples import Examples
 from harness.broker import ROOT
+from harness.manual.examples import Examples
 
 INSTALL, SECURE = Examples("install.md"), Examples("secure.md")
 MOSQUITTO, COMQTT = Examples("migrating-from-mosquitto.md"), Examples("migrating-from-comqtt.md")

@@ -8,7 +8,7 @@ import yaml
 
 from harness import V5
 from harness.broker import SpawnedBroker
-from harness.receiver import Receiver
+from harness.servers.receiver import Receiver
 from harness.wire import Wire
 
 

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from bridges.brokers import bridge, rule
-from bridges.operator import LETTERS, letters
-from cluster.sessions import HASTY
-from events.leaving import LOST, WAYS, leavers
-from events.presence import until
 from events.test_receivers import fails_for
 from events.test_webhooks import PUBLISHES, numbers
+from harness.bridges.brokers import bridge, rule
 from harness.cluster import place_of
+from harness.outputs.leaving import LOST, WAYS, leavers
+from harness.outputs.presence import until
+from harness.problems import LETTERS, letters
+from harness.sessions import HASTY
 
 FORMAT_3 = Path(__file__).parent / "buffer-format-3"
 BACKEND = "webhook/backend"

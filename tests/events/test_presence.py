@@ -12,11 +12,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.faults import leader
-from cluster.testbed import running
-from events.presence import LOGIN, Devices, TopicConsumer, await_agreement, online, peername, until, with_users
 from harness import V5
+from harness.cluster import running
+from harness.faults.nodes import leader
 from harness.login import bearer, dashboard_command
+from harness.outputs.presence import LOGIN, Devices, TopicConsumer, await_agreement, online, peername, until, with_users
 from harness.wire import Wire, connect, persistent
 
 QUICK = {"lease": 1, "dead-node-timeout": 3}

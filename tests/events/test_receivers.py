@@ -10,18 +10,18 @@ from pathlib import Path
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from bridges.brokers import bridge, report, rule
-from bridges.operator import LETTERS, await_green, await_problem, letters
-from bridges.unruly import Remote
-from events.presence import until
 from events.test_webhooks import ALL, PUBLISHES, await_counter, numbers, state
 from harness import V5
+from harness.bridges.brokers import bridge, report, rule
+from harness.bridges.unruly import Remote
 from harness.http import Api
 from harness.login import first_login
-from harness.proxy import Proxy
-from harness.receiver import LATE, SECRET
+from harness.outputs.kafka_bridge import publish_numbered
+from harness.outputs.presence import until
+from harness.problems import LETTERS, await_green, await_problem, letters
+from harness.servers.proxy import Proxy
+from harness.servers.receiver import LATE, SECRET
 from harness.wire import publish
-from kafka.bridge import publish_numbered
 
 FORMAT_1 = Path(__file__).parent / "lists-format-1"
 WRONG_SECRET = SECRET[:10] + "AAAA" + SECRET[14:]

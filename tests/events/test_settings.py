@@ -7,12 +7,12 @@ import subprocess
 import pytest
 import yaml
 
-from cluster.sessions import leave
-from events.presence import until
 from harness import DEADLINE
 from harness.broker import binary
 from harness.http import Api
-from harness.receiver import SECRET
+from harness.outputs.presence import until
+from harness.servers.receiver import SECRET
+from harness.sessions import leave
 
 VALID = "name: a, url: 'http://127.0.0.1:1/hush'"
 

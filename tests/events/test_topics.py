@@ -6,13 +6,13 @@ import subprocess
 import sys
 import time
 
-from cluster.sessions import leave
-from cluster.testbed import running
-from docs.pages import Page
-from events.presence import FILTER, LOGIN, peername, until, with_users
 from harness import V5, V311
 from harness.broker import ROOT
+from harness.cluster import running
 from harness.http import Api
+from harness.manual.pages import Page
+from harness.outputs.presence import FILTER, LOGIN, peername, until, with_users
+from harness.sessions import leave
 from harness.wire import SUBACK, persistent, subscribe
 
 

@@ -13,14 +13,14 @@ import time
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from cluster.sessions import leave
-from events.presence import until
 from harness import V5
 from harness.certificates import authority
 from harness.http import Api
-from harness.receiver import ANSWER, SECRET, Receiver
+from harness.outputs.kafka_bridge import publish_numbered
+from harness.outputs.presence import until
+from harness.servers.receiver import ANSWER, SECRET, Receiver
+from harness.sessions import leave
 from harness.wire import UNSUBACK, properties, unsubscribe
-from kafka.bridge import publish_numbered
 
 PUBLISHES = ["message.publish"]
 ALL = ["client.connected", "client.disconnected", "session.subscribed", "session.unsubscribed", *PUBLISHES]

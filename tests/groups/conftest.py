@@ -5,8 +5,8 @@ import contextlib
 
 import pytest
 
-from groups.crew import Crew
 from harness.site import Site
+from harness.traffic.crew import Crew
 
 STRATEGIES = ("round-robin", "random", "local-first", "sticky", "hash-client", "hash-topic")
 

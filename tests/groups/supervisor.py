@@ -6,8 +6,8 @@ import itertools
 from collections.abc import Callable
 from typing import Any
 
-from groups.crew import HANGS, Crew, Worker, number_of
 from harness import Deadline
+from harness.traffic.crew import HANGS, Crew, Worker, number_of
 
 
 class Supervisor:

@@ -3,7 +3,7 @@
 
 import pytest
 
-from groups.crew import HANGS
+from harness.traffic.crew import HANGS
 
 pytestmark = pytest.mark.full
 

@@ -5,12 +5,11 @@ import types
 
 import pytest
 
-from cluster.test_backup import restored_broker, restored_cluster
-from groups.crew import HANGS, Crew
-from groups.site import dropped
 from harness.backup import Operator
-from harness.site import STORE
-from tenants.site import door, listeners, put
+from harness.restored import restored_broker, restored_cluster
+from harness.site import STORE, dropped
+from harness.tenants import door, listeners, put
+from harness.traffic.crew import HANGS, Crew
 
 pytestmark = pytest.mark.full
 

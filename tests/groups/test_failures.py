@@ -13,9 +13,6 @@ from typing import Any
 import pytest
 import yaml
 
-from api.routes import eventually
-from groups.crew import HANGS, Crew
-from groups.site import dropped
 from groups.supervisor import Supervisor
 from groups.test_backlog import in_tenant
 from groups.test_operators import BACKLOG, WORKERS, await_group, numbers, series, start, told
@@ -25,9 +22,11 @@ from harness.backup import url
 from harness.client import Client
 from harness.ctl import Ctl
 from harness.login import bearer
-from harness.site import Site
+from harness.site import Site, dropped
+from harness.tenants import listeners, put
+from harness.traffic.crew import HANGS, Crew
+from harness.waiting import until
 from harness.wire import PUBACK, PUBCOMP, PUBLISH, PUBREC, ack, opened, persistent
-from tenants.site import listeners, put
 
 __all__ = ["start"]
 pytestmark = pytest.mark.full
@@ -228,14 +227,14 @@ def test_a_job_keeps_its_attempts_and_its_age_through_restarts_which_are_no_atte
     site = start(DECLARED | {"max-attempts": 8})
     crew = site.crew
     crew.publish(1)
-    eventually(lambda: site.api.get("/api/v1/group", **WORKERS)["age_seconds"], (3).__le__, "the job has waited")
+    until(lambda: site.api.get("/api/v1/group", **WORKERS)["age_seconds"], (3).__le__, "the job has waited")
     (before,) = site.api.get(BACKLOG, **WORKERS)["items"]
     supervisor = Supervisor(crew, 1, {0}.__contains__, clean=True)
     supervisor.until(lambda: supervisor.crashes[0] == 4, "four attempts fail")
     crew.until(lambda: supervisor.workers[0].held, "the worker has the job")
     site.restart("stop")
     reopen(site)
-    (after,) = eventually(lambda: site.api.get(BACKLOG, **WORKERS)["items"], bool, "the job waits")
+    (after,) = until(lambda: site.api.get(BACKLOG, **WORKERS)["items"], bool, "the job waits")
     assert after["arrived_at"] == before["arrived_at"]
 
     supervisor = Supervisor(crew, 1, {0}.__contains__, clean=True)
@@ -269,7 +268,7 @@ def test_a_qos_2_job_keeps_its_attempts_and_its_place_through_a_restart(start: S
     worker = opened(site.nodes[0], V5, **session)[0]
     assert receive_all() == held
     worker.close()
-    eventually(lambda: said(site, "why", "bound"), lambda text: "attempt 5 at" in text, "the count goes on")
+    until(lambda: said(site, "why", "bound"), lambda text: "attempt 5 at" in text, "the count goes on")
 
 
 @pytest.mark.parametrize(("qos", "kind"), [(1, PUBACK), (2, PUBREC)])
@@ -292,7 +291,7 @@ def test_an_error_code_makes_a_dead_letter_that_outlasts_a_crash(start: Start, q
     site.restart("kill")
     reopen(site)
     site.crew.hire(qos=qos)
-    eventually(lambda: count_letters(site), (50).__le__, "the letters are back")
+    until(lambda: count_letters(site), (50).__le__, "the letters are back")
     site.ctl.run("dead-letters", SOURCE, "--resend")
     site.crew.await_done()
 
@@ -366,7 +365,7 @@ def test_jobs_that_no_member_may_read_follow_a_change_of_the_rules(start: Start,
 def test_status_names_no_user_for_the_jobs_of_a_declared_group(start: Start) -> None:
     site = start(DECLARED)
     site.crew.publish(2, message_expiry_interval=1)
-    status = eventually(lambda: said(site, "status"), lambda text: f'group "{site.crew.filter}"' in text, "the jobs expire")
+    status = until(lambda: said(site, "status"), lambda text: f'group "{site.crew.filter}"' in text, "the jobs expire")
     assert "group-1-declared" not in status
 
 
@@ -463,7 +462,7 @@ def test_full_dead_letters_drop_their_oldest_jobs(start: Start) -> None:
         site.crew.publish(1, via=[site.crew.publisher()], padding=100_000)
         worker.send(ack(PUBACK, worker.expect_message(acknowledge=False).pid, 0x80))
         worker.expect_alive()
-        eventually(size, (1 << 20).__ge__, "the letters are within their limit")
+        until(size, (1 << 20).__ge__, "the letters are within their limit")
     assert numbers(letters(site, 10)) == list(range(4, 14))
     assert "it has dropped dead letters" in said(site, "status")
 
@@ -492,7 +491,7 @@ def test_a_key_waits_behind_a_job_that_is_too_large_for_all_members(start: Start
     waiting = crew.publish(1, via=via, qos=qos, padding=1000) + crew.publish(5, via=via, qos=qos)
     others = crew.publish(20, via=via, qos=qos, key=str)
     crew.await_done(others)
-    eventually(lambda: site.api.get("/api/v1/group", **WORKERS)["declined"], bool, "the job is declined")
+    until(lambda: site.api.get("/api/v1/group", **WORKERS)["declined"], bool, "the job is declined")
     assert sorted(crew.done) == others
     crew.hire(qos=qos)
     crew.await_each_done_once()
@@ -505,7 +504,7 @@ def test_a_job_that_no_member_can_get_is_set_aside_once_another_key_succeeds(sta
     crew.hire(connect={"maximum_packet_size": 500})
     via = [crew.publisher()]
     large, later = crew.publish(2, via=via, padding=1000), crew.publish(5, via=via)
-    eventually(lambda: site.api.get("/api/v1/group", **WORKERS)["declined"], bool, "the jobs are declined")
+    until(lambda: site.api.get("/api/v1/group", **WORKERS)["declined"], bool, "the jobs are declined")
     crew.work_for(1.5)
     assert (count_letters(site), crew.done) == (0, [])
     other = crew.publish(1, via=via, key=str)
@@ -552,7 +551,7 @@ def test_a_worker_that_hangs_is_named_and_then_loses_its_jobs(start: Start, clea
     assert [member["client_id"] for member in group["members"]["items"] if member["holds_long"]] == [hung.id]
     assert any(hung.id in note for note in told(site, "notes"))
     assert max(series(site, "held_age_seconds")) >= 1
-    eventually(lambda: said(site, "why", hung.id), lambda text: "has held a job" in text, "why names the job")
+    until(lambda: said(site, "why", hung.id), lambda text: "has held a job" in text, "why names the job")
     assert hung.connected
     crew.until(lambda: hung.closed is not None, "the worker is disconnected", 20)
     assert hung.closed == IMPLEMENTATION_SPECIFIC_ERROR
@@ -601,7 +600,7 @@ def test_a_qos_0_member_takes_no_job_of_a_declared_group(start: Start) -> None:
     assert subprocess.run(look, capture_output=True, check=False).stdout == b""
     await_group(site, backlog=2000, excluded=1)
     for command in (["why", onlooker.id], ["status"]):
-        eventually(lambda command=command: said(site, *command), lambda text: "group with QoS 0" in text, "it is named")
+        until(lambda command=command: said(site, *command), lambda text: "group with QoS 0" in text, "it is named")
     crew.hire()
     crew.await_each_done_once()
     assert onlooker.done == []
@@ -616,7 +615,7 @@ def test_a_qos_0_member_gets_new_messages_and_nothing_of_a_stored_backlog(start:
     # some of these are on the backlog's shard
     onlookers = [crew.hire(qos=0, clean=True) for _ in range(16)]
     for command in (["why", onlookers[0].id], ["status"]):
-        eventually(lambda command=command: said(site, *command), lambda text: "group with QoS 0" in text, "it is named")
+        until(lambda command=command: said(site, *command), lambda text: "group with QoS 0" in text, "it is named")
     new = crew.publish(160)
     crew.await_done(new)
     assert sorted(crew.done) == new

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from api.routes import eventually
-from groups.crew import HANGS, Crew
 from groups.test_failures import SOURCE, Start, letters, said
 from groups.test_operators import WORKERS, numbers, start
 from harness.backup import corqtt
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.traffic.crew import HANGS, Crew
+from harness.waiting import until
 
 __all__ = ["start"]
 
@@ -49,7 +49,7 @@ def test_the_jobs_of_format_2_keep_their_order_their_attempts_and_their_letters(
     victim = crew.hire(HANGS, clean=True)
     crew.until(lambda: victim.held == [1], "the job that has failed is given out alone")
     victim.drop()
-    eventually(lambda: said(site, "status"), lambda text: "attempt 4" in text, "the attempts are counted on")
+    until(lambda: said(site, "status"), lambda text: "attempt 4" in text, "the attempts are counted on")
     site.ctl.run("dead-letters", SOURCE, "--resend")
     crew.hire()
     crew.await_done(range(30))

@@ -6,11 +6,11 @@ import time
 import pytest
 import yaml
 
-from cluster.sessions import leave
-from groups.crew import AWAY_SECONDS, HANGS, Crew
-from groups.site import dropped
 from harness import V5
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import leave
+from harness.site import dropped
+from harness.traffic.crew import AWAY_SECONDS, HANGS, Crew
 from harness.wire import PUBCOMP, PUBLISH, PUBREC, ack, opened, persistent, publish
 
 pytestmark = pytest.mark.full

@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from cluster.sessions import await_adoption
-from groups.crew import HANGS, Crew
 from harness import Deadline
+from harness.sessions import await_adoption
 from harness.site import Site
+from harness.traffic.crew import HANGS, Crew
 
 pytestmark = pytest.mark.full
 

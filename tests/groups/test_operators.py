@@ -8,16 +8,16 @@ import types
 import pytest
 import yaml
 
-from api.routes import eventually
-from cluster.sessions import leave
-from groups.crew import HANGS, Crew
-from groups.site import dropped
 from harness import V5, Deadline
 from harness.backup import Operator, url
 from harness.ctl import Ctl
 from harness.login import bearer
+from harness.sessions import leave
+from harness.site import dropped
+from harness.tenants import door, listeners, put
+from harness.traffic.crew import HANGS, Crew
+from harness.waiting import until
 from harness.wire import SUBACK, opened, persistent, subscribe
-from tenants.site import door, listeners, put
 
 GROUP, BACKLOG = "/api/v1/group", "/api/v1/group/backlog"
 WORKERS = {"group": "workers", "filter": "jobs/#"}
@@ -87,7 +87,7 @@ def test_a_group_shows_its_backlog_and_what_each_member_holds_and_does(start):
     assert len({member["node"] for member in members.values()}) == len(site.nodes)
     assert ctl.table("groups", "$share/workers/jobs/#")[1][:3] == ["workers", "jobs/#", "193"]
     assert [sum(series(site, name)) for name in ("backlog_messages", "held_messages", "members_connected")] == [193, 7, 2]
-    eventually(lambda: max(series(site, "backlog_age_seconds")), lambda age: age >= 1, "the backlog ages")
+    until(lambda: max(series(site, "backlog_age_seconds")), lambda age: age >= 1, "the backlog ages")
     assert told(site, "problems") == told(site, "notes") == []
 
     first.job_seconds = 0.02
@@ -102,16 +102,16 @@ def test_a_backlog_beyond_memory_is_listed_and_purged(start):
     assert series(site, "backlog_messages") == [0] * len(site.nodes)
     early = crew.publish(10)
     await_group(site, backlog=10)
-    eventually(lambda: site.api.get(GROUP, **WORKERS)["age_seconds"], lambda age: age >= 2, "the first jobs are older")
+    until(lambda: site.api.get(GROUP, **WORKERS)["age_seconds"], lambda age: age >= 2, "the first jobs are older")
     crew.publish(2490, padding=1000)
     listed = numbers(ctl.json("groups", "workers", "--backlog", "-n", 3000))
     assert (sorted(listed[:10]), sorted(listed)) == (early, list(range(2500)))
-    assert all("no connected member; start a worker" in text for text in eventually(lambda: told(site, "notes"), bool, "a note"))
+    assert all("no connected member; start a worker" in text for text in until(lambda: told(site, "notes"), bool, "a note"))
 
     assert "2500 waiting messages of $share/workers/jobs/#" in ctl.run("groups", "workers", "--purge", status=6).stderr
     assert ctl.json("groups", "workers", "--purge", "--yes") == {"purged": 2500, "missing_nodes": []}
     assert site.api.get(GROUP, **WORKERS)["backlog"] == 0
-    eventually(lambda: dropped(site.nodes, "purged"), (2500).__eq__, "the purge is counted")
+    until(lambda: dropped(site.nodes, "purged"), (2500).__eq__, "the purge is counted")
     site.restart("kill")
     later = crew.publish(5)
     crew.hire()
@@ -130,7 +130,7 @@ def test_the_note_on_a_full_backlog_names_its_group(start):
     def notes():
         return [note for note in site.api.get("/api/v1/causes")["items"] if note["cause"] == "queue-full"]
 
-    said = json.dumps(eventually(notes, bool, "the drops have a note"))
+    said = json.dumps(until(notes, bool, "the drops have a note"))
     assert "$bridge" not in said
     assert 'group "$share/workers/jobs/#"' in site.ctl.run("status", status=None).stdout
     advice = site.ctl.run("why", "$share/workers/jobs/#", status=None).stdout
@@ -146,7 +146,7 @@ def test_why_names_no_topic_that_a_full_queue_has_kept(start, policy, named):
     absent.subscribe("jobs/#", 1)
     leave(absent)
     site.crew.publish(3, key=str)
-    said = eventually(lambda: site.ctl.run("why", "absent", status=None).stdout, lambda text: "dropped" in text, "one is dropped")
+    said = until(lambda: site.ctl.run("why", "absent", status=None).stdout, lambda text: "dropped" in text, "one is dropped")
     assert re.findall(r'Last topic: "(.*?)"', said) == named
 
 
@@ -155,7 +155,7 @@ def test_a_backlog_is_no_client_and_no_subscription(start):
     site.crew.publish(50, via=[publisher := site.crew.publisher()])
     await_group(site, backlog=50)
     publisher.disconnect()
-    eventually(lambda: site.ctl.json("clients"), [].__eq__, "no client is listed")
+    until(lambda: site.ctl.json("clients"), [].__eq__, "no client is listed")
     assert site.ctl.json("clients", "--sort=queue") == site.api.get("/api/v1/bridges") == []
     assert "$group" not in json.dumps(site.api.get("/api/v1/topics/subscribers", topic="jobs/a"))
     for node in site.nodes:
@@ -163,7 +163,7 @@ def test_a_backlog_is_no_client_and_no_subscription(start):
         assert api.get("/api/v1/mqtt/subscriptions") == []
         assert api.get("/api/v1/mqtt/subscriptions/page")["total"] == api.get("/api/v1/mqtt/topics")["subscriber_count"] == 0
         for name in ("clients_total", "subscriptions"):
-            eventually(lambda api=api, name=name: api.get("/mqtt/stats")[name], (0).__eq__, f"{name} is 0")
+            until(lambda api=api, name=name: api.get("/mqtt/stats")[name], (0).__eq__, f"{name} is 0")
     site.crew.hire(HANGS, node=site.nodes[-1])
     assert site.api.get("/api/v1/mqtt/subscriptions/page")["items"] == [{"filter": "$share/workers/jobs/#", "count": 1}]
 

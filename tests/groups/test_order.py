@@ -3,9 +3,9 @@
 
 import pytest
 
-from groups.crew import AWAY_SECONDS, HANGS, Crew
 from harness import V5
-from harness.redis import Redis, store_flags
+from harness.servers.redis import Redis, store_flags
+from harness.traffic.crew import AWAY_SECONDS, HANGS, Crew
 from harness.wire import PUBACK, opened, publish
 
 pytestmark = pytest.mark.full

@@ -7,35 +7,21 @@ import signal
 import pytest
 import yaml
 
-from api.routes import eventually
-from cluster.sessions import ADOPTION_SECONDS, await_adoption, namespaces
-from groups.crew import HANGS, Crew
 from harness.cluster import Cluster, get
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import ADOPTION_SECONDS, await_adoption, namespaces
 from harness.site import Site
+from harness.traffic.crew import HANGS, Crew
+from harness.traffic.ordered import GROUPS, KEYS, SETTINGS, assert_in_order, key
+from harness.waiting import until
 
 pytestmark = pytest.mark.full
-
-KEYS = 20
-# It takes several groups to have a home on each of three nodes.
-GROUPS = [f"ordered{number}" for number in range(6)]
-SETTINGS = {"mqtt": {"shared": {"groups": dict.fromkeys(GROUPS, "hash-topic")}}}
 
 
 @pytest.fixture
 def network():
     with namespaces(3) as found:
         yield found
-
-
-def key(number: int) -> int:
-    return number % KEYS
-
-
-def assert_in_order(crew: Crew, accepted: list[int]) -> None:
-    """Only a job that is repeated may follow a later one."""
-    first_done = list(dict.fromkeys(crew.done))
-    assert sorted(first_done, key=key) == sorted(accepted, key=key)
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
@@ -141,7 +127,7 @@ def test_a_delayed_job_reaches_a_home_that_has_ended_and_was_founded_on_another_
     crew.await_done()
     member.disconnect()
     crew.publish(1, qos=qos)
-    (home,) = eventually(homes, bool, "the job waits")
+    (home,) = until(homes, bool, "the job waits")
     sender = 1 if home == 2 else 2
     (third,) = set(cluster.places) - {home, sender}
     member.broker = nodes[third]

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from groups.crew import HANGS, Crew
 from groups.paced import Habits, Model, work_for
-from groups.site import dropped
 from harness import V5, V311, unique
 from harness.broker import TARGET, resident_bytes
+from harness.outputs.kafka_bridge import publish_numbered
+from harness.site import dropped
+from harness.traffic.crew import HANGS, Crew
 from harness.wire import PUBACK, ack, opened, publish
-from kafka.bridge import publish_numbered
 
 pytestmark = pytest.mark.full
 

@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cluster.sessions import await_adoption
-from groups.crew import HANGS, Crew
-from groups.site import dropped
 from harness import Deadline
 from harness.backup import Operator, corqtt, url
 from harness.ctl import Ctl
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import await_adoption
+from harness.site import dropped
+from harness.traffic.crew import HANGS, Crew
 from harness.wire import opened
 
 WORKERS = {"group": "workers", "filter": "jobs/#"}

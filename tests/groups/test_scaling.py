@@ -3,8 +3,8 @@
 
 import pytest
 
-from groups.crew import Crew
 from harness import V311
+from harness.traffic.crew import Crew
 
 
 def replace_one_by_one(crew, **kind):

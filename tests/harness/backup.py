@@ -2,10 +2,12 @@
 """The commands `backup` and `restore`, and a backup's download."""
 
 import contextlib
+import functools
 import http.client
 import json
 import struct
 import subprocess
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -69,3 +71,12 @@ def frames(backup: bytes) -> Iterator[bytes]:
 
 def has_moving_session(backup: bytes) -> bool:
     return any(store["stale"] for store in json.loads(next(frames(backup))[HEADER:-TRAILER])["stores"])
+
+
+@functools.cache
+def operator():
+    """One admin for all brokers of this process."""
+    directory = tempfile.TemporaryDirectory(prefix="corqtt-test-")
+    made = Operator(Path(directory.name))
+    made.directory = directory
+    return made

@@ -4,21 +4,26 @@
 import contextlib
 import http.client
 import json
+import sys
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import yaml
 
-from . import DEADLINE, Deadline
-from .broker import SpawnedBroker, binary
+from . import DEADLINE, V5, Deadline
+from .broker import TARGET, SpawnedBroker, binary
 from .ports import free_ports
-from .redis import store_flags
+from .servers.redis import store_flags
 from .transport import LOOPBACK
+from .wire import Wire
 
 # what a node listens on beside its clients' listeners
 PORTS = ("bind-port", "raft-port", "peer-port")
 VOTERS_MAX = 5
 # Most tests have no load balancer to wait for. An empty variable counts as not set.
 NO_DRAIN_DELAY, DEFAULT_DRAIN_DELAY = {"CORQTT_DRAIN_DELAY": "0"}, {"CORQTT_DRAIN_DELAY": ""}
+TABLES = ("routes", "clients", "wills", "retained")
 
 
 class Cluster:
@@ -167,3 +172,39 @@ def get(node, path, *, method="GET", headers=None):
     body = answer.read()
     link.close()
     return answer.status, json.loads(body)
+
+
+def order(node, what, **settings):
+    return get(node, f"/api/v1/node/{what}", method="POST", **settings)
+
+
+def client(node):
+    wire = Wire(node, V5)
+    wire.connect(keep_alive=0)
+    return wire
+
+
+@contextlib.contextmanager
+def running(parent=TARGET, count=3, **settings):
+    """A cluster on the disk of this tree, or below `parent`; if something is amiss, its logs say more."""
+    with tempfile.TemporaryDirectory(prefix="corqtt-cluster-", dir=parent) as directory:
+        cluster = Cluster(count, directory=Path(directory).resolve(), level="info", at_once=True, **settings)
+        try:
+            cluster.await_votes()
+            yield cluster
+        except BaseException:
+            for node in cluster.nodes:
+                print(node.log_tail(25), file=sys.stderr)
+            raise
+        finally:
+            cluster.kill()
+
+
+def await_equal_tables(cluster):
+    def digests(place):
+        with cluster.inside(place):
+            return [cluster.nodes[place].metric("corqtt_table_digest", table=table) for table in TABLES]
+
+    deadline = Deadline("equal tables", 60)
+    while any(digests(place) != digests(0) for place in range(1, len(cluster.nodes))):
+        deadline.left()

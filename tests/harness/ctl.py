@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from . import LARGE_DEADLINE
+from .backup import url
 from .broker import binary
 
 
@@ -34,3 +35,9 @@ class Ctl:
         """The cells of each line."""
         lines = self.run(*words, status=status).stdout.splitlines()
         return [[cell.strip() for cell in line.split("  ") if cell.strip()] for line in lines]
+
+
+def ctl(cluster, place, *words, status):
+    """The output of `corqtt ctl` at a node."""
+    with cluster.inside(place):
+        return Ctl(cluster.directory, url(cluster.nodes[place])).run(*words, status=status).stdout

@@ -10,6 +10,9 @@ from urllib.parse import quote, urlencode
 from . import DEADLINE
 from .broker import Broker
 
+MQTT = "/api/v1/mqtt"
+CLUSTER = "/api/v1/cluster"
+
 
 def part(text: str) -> str:
     """Text as one part of a path."""

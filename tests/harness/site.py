@@ -2,15 +2,15 @@
 """A single broker or three nodes with the default store, behind one interface."""
 
 import contextlib
+import re
 import shutil
 
 import yaml
 
-from cluster.sessions import HASTY
-
 from .broker import SpawnedBroker
 from .cluster import Cluster
-from .redis import store_flags
+from .servers.redis import store_flags
+from .sessions import HASTY
 
 STORE = "fjall"
 
@@ -109,3 +109,8 @@ class Site(contextlib.ExitStack):
         """Ends all nodes with `stop` or `kill`, and starts them again."""
         {"stop": self.stop, "kill": self.kill}[how]()
         self.start(*self.places)
+
+
+def dropped(nodes, reason):
+    series = rf'^corqtt_messages_dropped_total{{.*reason="{reason}"}} (\d+)$'
+    return sum(int(count) for node in nodes for count in re.findall(series, node.metrics_page(), re.MULTILINE))

@@ -7,8 +7,9 @@
 import pytest
 
 from harness.broker import external
+from harness.traffic.witness import witnessed
 from hostile.attacks import ATTACKS
-from hostile.stage import Attacker, Target, answers, witnessed
+from hostile.stage import Attacker, Target, answers
 
 
 @pytest.mark.timeout(120)

@@ -21,9 +21,10 @@ from harness import DEADLINE, V5, Deadline, certificates
 from harness import wire as mqtt
 from harness.broker import TARGET, external
 from harness.quic import Connection, Refused
+from harness.traffic.witness import witnessed
 from harness.transport import Endpoint
 from hostile.attacks import ATTACKS, MIB, Attack
-from hostile.stage import Attacker, Target, answers, settled, sockets, witnessed
+from hostile.stage import Attacker, Target, answers, settled, sockets
 
 pytestmark = [pytest.mark.full, pytest.mark.skipif(external() is not None, reason="needs a broker of its own settings")]
 

@@ -13,9 +13,9 @@ import subprocess
 import time
 from pathlib import Path
 
-from docs.examples import Terminal
 from harness import DEADLINE, Deadline
 from harness.broker import TARGET
+from harness.manual.examples import Terminal
 from harness.namespaces import entered
 
 SHARED_ROOT = Path(os.environ.get("CORQTT_TEST_ROOT") or TARGET / "test-hosts/root")

@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from docs.examples import Examples
 from harness import unique
 from harness.certificates import Authority
+from harness.manual.examples import Examples
 from hosts.kubernetes import CHART, NODE, Operator, kubernetes
 from hosts.ledger import Ledger
 

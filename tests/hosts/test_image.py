@@ -3,7 +3,7 @@
 
 import pytest
 
-from docs.examples import Examples
+from harness.manual.examples import Examples
 from hosts.docker import build_image
 from hosts.ledger import Ledger
 

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from docs.examples import Examples
+from harness.manual.examples import Examples
 from hosts.ledger import Ledger
 
 pytestmark = pytest.mark.timeout(1800)

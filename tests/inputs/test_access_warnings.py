@@ -5,8 +5,8 @@ import pytest
 import yaml
 
 from harness import certificates
+from harness.command_line import ANY_PORTS, check, running
 from harness.transport import listener
-from inputs.process import ANY_PORTS, check, running
 
 SWITCHED_OFF = ("--auth-way=0", "--auth-ds=file", "--auth-path=users.yml")
 SOURCE = {"datasource": "file", "conf-path": "users.yml"}

@@ -4,7 +4,6 @@
 import contextlib
 import socket
 import ssl
-import subprocess
 import textwrap
 import time
 
@@ -15,12 +14,13 @@ from cryptography.hazmat.primitives import serialization
 
 from harness import DEADLINE, V5, Deadline
 from harness.certificates import Authority
+from harness.command_line import check
 from harness.ctl import Ctl
 from harness.login import initial_password_file
+from harness.openssl import distribution_point, openssl, version_1
 from harness.ports import free_ports
 from harness.transport import listener
 from harness.wire import Wire
-from inputs.process import check
 
 CONF = "mqtt: {tls: {server-cert: server.pem, server-key: server.key}}"
 
@@ -31,34 +31,6 @@ def authority(tmp_path):
     made.issue_server()
     (tmp_path / "c.yml").write_text(CONF)
     return made
-
-
-def openssl(folder, line):
-    subprocess.run(["openssl", *line.split()], cwd=folder, check=True, capture_output=True, timeout=DEADLINE * 4)
-
-
-def version_1(folder, name):
-    """Rewrites a certificate without its version and extensions. Newer OpenSSL no longer makes such ones."""
-
-    def split(der):
-        """The elements of a DER sequence."""
-
-        def extent(data):
-            count = data[1] & 0x7F if data[1] & 0x80 else 0
-            return 2 + count, int.from_bytes(data[2 : 2 + count], "big") if count else data[1]
-
-        rest = der[extent(der)[0] :]
-        while rest:
-            yield rest[: sum(extent(rest))]
-            rest = rest[sum(extent(rest)) :]
-
-    def join(elements):
-        body = b"".join(elements)
-        return b"\x30" + (b"\x82" + len(body).to_bytes(2, "big") if len(body) > 255 else bytes([0x81, len(body)])) + body
-
-    path = folder / f"{name}.pem"
-    signed, *signature = split(ssl.PEM_cert_to_DER_cert(path.read_text()))
-    path.write_text(ssl.DER_cert_to_PEM_cert(join([join(list(split(signed))[1:-1]), *signature])))
 
 
 def serve(spawn, authority, **more):
@@ -198,12 +170,6 @@ def test_the_newest_revocation_list_counts(spawn, authority, order):
     log_in(broker, authority, "good")
     with pytest.raises(ssl.SSLError, match="REVOKED"):
         log_in(broker, authority, "lost")
-
-
-def distribution_point(uri):
-    names = uri and [x509.UniformResourceIdentifier(uri)]
-    flags = {"only_contains_ca_certs": False, "indirect_crl": False, "only_contains_attribute_certs": False}
-    return x509.IssuingDistributionPoint(names, None, only_contains_user_certs=True, only_some_reasons=None, **flags)
 
 
 def test_a_partitioned_list_covers_only_its_own_certificates(spawn, authority):

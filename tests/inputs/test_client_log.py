@@ -5,8 +5,8 @@ import re
 import time
 
 from harness import V5
+from harness.command_line import until
 from harness.transport import LOOPBACK
-from inputs.process import until
 
 
 def test_whom_the_broker_disconnects_is_logged_with_the_reason(spawn, wire):

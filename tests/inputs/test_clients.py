@@ -10,9 +10,9 @@ import pytest
 
 from harness import DEADLINE, V5, V31, V311, unique
 from harness import wire as w
+from harness.command_line import until
 from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint
-from inputs.process import until
 
 MIB = 1 << 20
 

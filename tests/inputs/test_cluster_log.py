@@ -9,9 +9,9 @@ import types
 import pytest
 
 from harness.cluster import get
+from harness.command_line import ANY_PORTS, running, until
 from harness.ports import free_ports
 from harness.transport import LOOPBACK
-from inputs.process import ANY_PORTS, running, until
 
 
 def node(folder, name, *arguments):

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster.sessions import sleeper
 from harness import V5
 from harness.broker import ROOT, SpawnedBroker
+from harness.command_line import check
 from harness.http import Api
+from harness.sessions import sleeper
 from harness.wire import PUBACK, opened, publish
-from inputs.process import check
 
 Start = Callable[..., SpawnedBroker]
 

@@ -7,8 +7,8 @@ import pytest
 
 from harness import DEADLINE, certificates
 from harness.broker import binary
+from harness.command_line import check
 from harness.login import dashboard_command
-from inputs.process import check
 
 COMMENT = "# München, 5 €\n"
 SETTINGS = """

@@ -10,10 +10,10 @@ import pytest
 
 from harness import V5
 from harness.broker import ROOT
+from harness.command_line import running
 from harness.namespaces import Namespaces
 from harness.transport import LOOPBACK, Endpoint
 from harness.wire import opened
-from inputs.process import running
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")

@@ -18,29 +18,10 @@ from harness.backup import corqtt
 from harness.broker import binary
 from harness.certificates import Authority
 from harness.ctl import Ctl
+from harness.init_command import files, init, names, verify
 from harness.wire import Wire
 
 NODES = ("a=10.0.0.1", "b=b.example.org", "c=fd00::3")
-
-
-def init(*words, status=0):
-    return corqtt("init", *words, status=status).decode()
-
-
-def files(directory):
-    return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
-
-
-def names(certificate):
-    found = x509.load_pem_x509_certificate(certificate).extensions.get_extension_for_class(x509.SubjectAlternativeName)
-    return [str(name.value) for name in found.value]
-
-
-def verify(site, node):
-    chain = site / node / "server.pem"
-    subprocess.run(
-        ["openssl", "verify", "-purpose", "sslserver", "-CAfile", site / "ca.pem", "-untrusted", chain, chain], check=True
-    )
 
 
 def test_secrets_are_private_and_no_node_has_the_key_of_the_ca(tmp_path):

@@ -9,12 +9,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from bridges.brokers import Mosquitto
 from harness import V311, wire
+from harness.bridges.brokers import Mosquitto
 from harness.certificates import Authority
-from inputs.process import ANY_PORTS, check, running
-from inputs.test_certificates import openssl, serve, shake_hands
-from kafka.bridge import publish_numbered
+from harness.command_line import ANY_PORTS, check, running
+from harness.openssl import openssl
+from harness.outputs.kafka_bridge import publish_numbered
+from inputs.test_certificates import serve, shake_hands
 
 MANUAL = Path(__file__).parents[2] / "docs" / "internals/details/mosquitto.md"
 CA_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"

@@ -4,10 +4,10 @@
 import pytest
 import yaml
 
-from cluster.sessions import payloads_so_far, resumed, sleeper
 from harness import V5
 from harness.http import Api
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import payloads_so_far, resumed, sleeper
 from harness.wire import SUBACK, opened, properties, publish, subscribe
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from harness import DEADLINE
+from harness.command_line import ANY_PORTS, check, running
 from harness.ports import free_ports
-from inputs.process import ANY_PORTS, check, running
 
 CASES = Path(__file__).parent / "settings"
 CLEAN = "shards: 2\nmqtt:\n  tcp: 127.0.0.1:1999\n  limits:\n    connections: 1000000\n"

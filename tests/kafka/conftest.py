@@ -6,9 +6,9 @@ import contextlib
 import pytest
 
 from harness import V5
-from harness.kafka import Kafka
+from harness.outputs.kafka_bridge import Bridge, Gate
+from harness.servers.kafka import Kafka
 from harness.wire import Wire
-from kafka.bridge import Bridge, Gate
 
 
 @pytest.fixture(scope="session")

@@ -3,8 +3,8 @@
 
 import pytest
 
-from harness.silent_name import NAME, silent_first
-from kafka.bridge import Bridge, await_sent
+from harness.faults.silent_name import NAME, silent_first
+from harness.outputs.kafka_bridge import Bridge, await_sent
 
 
 @pytest.mark.full

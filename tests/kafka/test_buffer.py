@@ -5,8 +5,9 @@ import pytest
 
 from harness import LARGE_DEADLINE, V311
 from harness.broker import resident_bytes
+from harness.outputs.kafka_bridge import await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered
+from harness.waiting import await_fact
 from harness.wire import publish
-from kafka.bridge import await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered, until
 
 MIB = 1 << 20
 SMALL = {"memory-bytes": "32KiB", "disk-bytes": "96KiB"}
@@ -22,11 +23,11 @@ def test_a_backlog_of_the_size_of_the_memory_drains_in_order(kafka, gate, bridge
         publish_numbered(one, "a", range(first, first + 400), size)
         # with async: true the publisher could run ahead of a slow disk
         written = (first + 400) * size - 3 * MIB
-        until(lambda at_least=written: broker.metric("corqtt_bridge_buffer_disk_bytes") >= at_least, "the backlog is queued")
-        until(lambda: broker.metric("corqtt_store_backlog_operations") == 0, "the backlog is on disk")
+        await_fact(lambda at_least=written: broker.metric("corqtt_bridge_buffer_disk_bytes") >= at_least, "the backlog is queued")
+        await_fact(lambda: broker.metric("corqtt_store_backlog_operations") == 0, "the backlog is on disk")
     backlog = broker.metric("corqtt_bridge_buffer_bytes")
     assert backlog >= 30 * 2 * MIB
-    until(lambda: broker.metric("corqtt_bridge_buffer_age_seconds") >= 1, "the backlog has an age")
+    await_fact(lambda: broker.metric("corqtt_bridge_buffer_age_seconds") >= 1, "the backlog has an age")
 
     gate.open()
     await_empty(broker, LARGE_DEADLINE)
@@ -46,10 +47,10 @@ def test_drop_oldest_keeps_the_newest_records_and_counts_the_others(kafka, gate,
     # What waits when the exporter begins may be the backlog of a higher limit, and is kept.
     broker.await_line("cannot reach Kafka")
     assert set(publish_numbered(publisher, "a", range(3000), size=200)) == {0x10}
-    until(lambda: broker.metric("corqtt_bridge_buffer_bytes") <= kib << 10, "the buffer is within its limits")
+    await_fact(lambda: broker.metric("corqtt_bridge_buffer_bytes") <= kib << 10, "the buffer is within its limits")
     broker.await_line("an output's queue has no room", "output=kafka")
     gate.open()
-    until(lambda: outcome(broker, "sent") + outcome(broker, "dropped_full") == 3001, "each record is sent or counted")
+    await_fact(lambda: outcome(broker, "sent") + outcome(broker, "dropped_full") == 3001, "each record is sent or counted")
     kept = numbers_of(kafka.read(bridge.topic))
     assert kept == list(range(3000 - len(kept), 3000))
     # a record takes less than 400 bytes, with its part of a chunk's overhead
@@ -96,7 +97,7 @@ def test_a_full_store_refuses_publishes_and_loses_none(kafka, gate, bridged, cli
 
     gate.open()
     broker.await_line("the store has room again")
-    until(lambda: one.publish("a", numbered(count), qos=1).reason == 0x10, "publishes are taken again")
+    await_fact(lambda: one.publish("a", numbered(count), qos=1).reason == 0x10, "publishes are taken again")
     await_empty(broker)
     assert numbers_of(kafka.read(bridge.topic)) == list(range(count + 1))
 

@@ -5,11 +5,12 @@ import collections
 
 import pytest
 
-from events.leaving import leavers
 from harness import V5, unique
 from harness.cluster import Cluster, place_of
+from harness.outputs.kafka_bridge import Bridge, await_sent, numbers_of, outcome, publish_numbered
+from harness.outputs.leaving import leavers
+from harness.waiting import await_fact
 from harness.wire import disconnect, persistent
-from kafka.bridge import Bridge, await_sent, numbers_of, outcome, publish_numbered, until
 
 COUNT = 300
 
@@ -64,7 +65,7 @@ def test_a_node_leaves_while_kafka_is_down(kafka, gate, tmp_path, way, is_async,
         cluster.leave(2)
         gate.open()
         # each client has a connect and a disconnect too
-        until(lambda: sum(outcome(node, "sent") for node in cluster.nodes[:2]) == 2 * (COUNT + 2), "all records are sent")
+        await_fact(lambda: sum(outcome(node, "sent") for node in cluster.nodes[:2]) == 2 * (COUNT + 2), "all records are sent")
         cluster.await_healthy()
     for topic in (bridge.topic, routed):
         records = kafka.read(topic)

@@ -10,12 +10,10 @@ import time
 import pytest
 import yaml
 
-from bridges.operator import LETTERS, await_problem, letters
 from harness import DEADLINE, LARGE_DEADLINE, unique
 from harness.backup import Operator
-from harness.kafka import Kafka
 from harness.login import bearer
-from kafka.bridge import (
+from harness.outputs.kafka_bridge import (
     Gate,
     await_empty,
     await_sent,
@@ -26,8 +24,10 @@ from kafka.bridge import (
     outcome,
     publish_numbered,
     sasl,
-    until,
 )
+from harness.problems import LETTERS, await_problem, letters
+from harness.servers.kafka import Kafka
+from harness.waiting import await_fact
 from kafka.proxy import Proxy
 
 
@@ -120,7 +120,7 @@ def test_a_record_above_the_topics_limit_is_a_dead_letter_that_can_be_sent_again
     assert letters(admin, source) == [letter]
 
     kafka.admin("set", topic, "max.message.bytes", 100_000)
-    until(lambda: admin.post(f"{LETTERS}/resend", source=source)["sent"], "Kafka has applied the new limit")
+    await_fact(lambda: admin.post(f"{LETTERS}/resend", source=source)["sent"], "Kafka has applied the new limit")
     records = kafka.read(topic)
     assert numbers_of(records) == [0, 2, 1]
     resent = records[-1].json
@@ -214,7 +214,7 @@ def test_a_network_that_cuts_long_requests_is_not_taken_for_a_limit(kafka, proxy
     proxy.cut_after_bytes = 100_000
     broker, _ = bridged(proxy.address, options={"topic": topic})
     publish_sizes(client(broker), [16, 300_000, 16])
-    until(lambda: errors(broker, "connection") >= 2, "the large record has failed several times")
+    await_fact(lambda: errors(broker, "connection") >= 2, "the large record has failed several times")
     assert (broker.metric("corqtt_bridge_up"), outcome(broker, "rejected")) == (0, 0)
     proxy.cut_after_bytes = None
     await_empty(broker)

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from harness import DEADLINE, V5, unique
+from harness.command_line import running, until
 from harness.ports import free_ports
-from harness.redis import Redis
+from harness.servers.redis import Redis
 from harness.transport import LOOPBACK, Endpoint
 from harness.wire import CONNACK, Wire, connect
-from inputs.process import running, until
 
 FILES = Path(__file__).parents[1] / "inputs/comqtt"
 ANN = {"username": "ann", "password": b"pw"}

@@ -10,9 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import DEADLINE, V5, unique
-from harness.kafka import Kafka
+from harness.outputs.kafka_bridge import await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered
+from harness.servers.kafka import Kafka
+from harness.waiting import await_fact
 from harness.wire import PUBACK, Wire, publish
-from kafka.bridge import await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered, until
 
 BURST = 20
 
@@ -64,7 +65,7 @@ class Load:
             assert not running.done(), f"the load has ended: {running.exception()}"
             return len(self.acknowledged) >= count and time.monotonic() >= end
 
-        until(has_gone_on, "MQTT goes on", DEADLINE + seconds)
+        await_fact(has_gone_on, "MQTT goes on", DEADLINE + seconds)
 
 
 @pytest.mark.parametrize("outage_seconds", [2, pytest.param(30, marks=pytest.mark.full)])
@@ -126,7 +127,7 @@ def test_a_missing_topic_is_one_line_and_holds_up_no_other(own_kafka, bridged, c
     for name in ("routed", "other"):
         publish_numbered(one, name, range(10))
     await_sent(broker, 11)
-    until(lambda: broker.metric("corqtt_bridge_errors_total", cause="missing_topic") >= 2, "the topic is missed twice")
+    await_fact(lambda: broker.metric("corqtt_bridge_errors_total", cause="missing_topic") >= 2, "the topic is missed twice")
     assert (broker.metric("corqtt_bridge_up"), outcome(broker, "sent")) == (0, 11)
     # `create` expects a topic that stays empty, and the bridge may fill this one at once
     own_kafka.admin("create", missing, 1)

@@ -12,8 +12,9 @@ import pytest
 from harness import DEADLINE, unique
 from harness.broker import binary
 from harness.certificates import authority
-from harness.kafka import PARTITIONS, Kafka
-from kafka.bridge import await_sent, complaints, numbered, numbers_of, outcome, publish_numbered, sasl, until
+from harness.outputs.kafka_bridge import await_sent, complaints, numbered, numbers_of, outcome, publish_numbered, sasl
+from harness.servers.kafka import PARTITIONS, Kafka
+from harness.waiting import await_fact
 
 
 def fnv(key, count=PARTITIONS):
@@ -102,7 +103,7 @@ def test_a_wrong_password_is_one_line_and_a_metric(kafka, bridged, client, tmp_p
     routes = [{"filter": "routed", "topic": unique("t")}]
     broker, _ = bridged(kafka.address("SASL"), options=sasl(tmp_path, mechanism, "wrong-password"), routes=routes)
     assert publish_numbered(client(broker), "a", range(3)) == [0x10] * 3
-    until(lambda: broker.metric("corqtt_bridge_errors_total", cause="authentication") >= 6, "several logins have failed")
+    await_fact(lambda: broker.metric("corqtt_bridge_errors_total", cause="authentication") >= 6, "several logins have failed")
     assert (broker.metric("corqtt_bridge_up"), outcome(broker, "rejected")) == (0, 0)
     broker.await_line("kafka-options.sasl")
     assert len(complaints(broker)) == 1
@@ -136,7 +137,7 @@ def test_new_partitions_are_used(kafka, bridged, client):
         publish_numbered(one, "a", range(3))
         return {record.partition for record in kafka.read(topic)} == {0, 1, 2}
 
-    until(reaches_all, "records reach the new partitions", DEADLINE * 2)
+    await_fact(reaches_all, "records reach the new partitions", DEADLINE * 2)
 
 
 @pytest.mark.full

@@ -10,6 +10,7 @@ import pytest
 
 from harness import V5, V31, V311, unique
 from harness.http import Api
+from harness.outputs.kafka_bridge import Bridge, await_empty, await_sent, numbers_of, publish_numbered
 from harness.wire import (
     CONNACK,
     PUBACK,
@@ -26,7 +27,6 @@ from harness.wire import (
     unsubscribe,
     will_of,
 )
-from kafka.bridge import Bridge, await_empty, await_sent, numbers_of, publish_numbered
 
 FIXTURE = Path(__file__).with_name("buffer-format-1")
 

@@ -8,8 +8,9 @@ import pytest
 
 from harness import DEADLINE, unique
 from harness.cluster import get
-from harness.kafka import USERNAME, Kafka
-from kafka.bridge import await_empty, await_sent, complaints, errors, numbers_of, outcome, publish_numbered, sasl, until
+from harness.outputs.kafka_bridge import await_empty, await_sent, complaints, errors, numbers_of, outcome, publish_numbered, sasl
+from harness.servers.kafka import USERNAME, Kafka
+from harness.waiting import await_fact
 
 
 def health(broker):
@@ -53,7 +54,7 @@ def test_records_for_a_forbidden_topic_wait_and_hold_up_no_other(kafka, bridged,
     for topic in ("routed", "other"):
         publish_numbered(one, topic, range(10))
     await_sent(broker, 11)
-    until(lambda: errors(broker, "authorization") >= 3, "the topic is refused several times")
+    await_fact(lambda: errors(broker, "authorization") >= 3, "the topic is refused several times")
     assert (health(broker), numbers_of(kafka.read(bridge.topic))) == ((0, "failing"), list(range(10)))
     broker.await_line(forbidden, "TopicAuthorizationFailed", "ACL that allows Write")
     assert len([line for line in complaints(broker) if forbidden in line]) == 1
@@ -72,7 +73,7 @@ def test_a_blocked_topic_that_fills_the_buffer_leaves_room_for_the_others(kafka,
     one = client(broker)
     publish_numbered(one, "other", [0])
     await_sent(broker, 2)
-    until(lambda: broker.metric("corqtt_bridge_buffer_bytes") == 0, "the first records have left")
+    await_fact(lambda: broker.metric("corqtt_bridge_buffer_bytes") == 0, "the first records have left")
     reasons = publish_numbered(one, "routed", range(2000), size=200)
     assert set(publish_numbered(one, "other", range(1, 200), size=200)) == {0x10}
     await_sent(broker, 201)
@@ -94,7 +95,7 @@ def test_records_that_grew_too_old_for_their_topic_get_the_time_of_sending(kafka
     broker, _ = bridged(gate.address, options={"topic": topic})
     publish_numbered(client(broker), "a", range(50))
     published_at = time.time()
-    until(lambda: time.time() > published_at + 1, "the records are too old")
+    await_fact(lambda: time.time() > published_at + 1, "the records are too old")
     gate.open()
     await_empty(broker)
     records = kafka.read(topic)

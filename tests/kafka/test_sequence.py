@@ -9,9 +9,9 @@ import pytest
 import yaml
 
 from harness import V5
-from harness.receiver import Receiver
+from harness.outputs.kafka_bridge import Bridge, await_empty, await_sent, numbers_of, publish_numbered
+from harness.servers.receiver import Receiver
 from harness.wire import persistent
-from kafka.bridge import Bridge, await_empty, await_sent, numbers_of, publish_numbered
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -7,12 +7,12 @@ import signal
 import pytest
 import yaml
 
-from auth.deployment import UNAVAILABLE, outcome
 from harness import V5, Deadline
+from harness.auth.deployment import UNAVAILABLE, outcome
 from harness.broker import TARGET
 from harness.login import first_login
+from harness.tenants import NOT_AUTHORIZED, QUOTA_EXCEEDED, received
 from harness.wire import PUBACK, PUBREC, SUBACK, Wire, connect, properties, publish, subscribe, will_of
-from tenants.site import NOT_AUTHORIZED, QUOTA_EXCEEDED, received
 
 OTHER, BAD_LOGIN, TOPIC_INVALID = 0x83, 0x86, 0x90
 

@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from outputs.cases import LITTLE_ROOM, QUEUED_BYTES, each
-from outputs.letters import Picky
-from outputs.site import SIZE
+from harness.outputs.cases import LITTLE_ROOM, QUEUED_BYTES, each
+from harness.outputs.letters import Picky
+from harness.outputs.site import SIZE
 
 LIMIT = QUEUED_BYTES // 2
 

@@ -7,11 +7,11 @@ import subprocess
 
 import pytest
 
-from cluster.crowd import Crowd, Sender
 from harness import V5
-from outputs.cases import KINDS, each
-from outputs.kinds import DELIVERY_SECONDS
-from outputs.letters import Picky
+from harness.outputs.cases import KINDS, each
+from harness.outputs.kinds import DELIVERY_SECONDS
+from harness.outputs.letters import Picky
+from harness.traffic.crowd import Crowd, Sender
 
 
 @each()

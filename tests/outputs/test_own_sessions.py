@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """The sessions of outputs are no clients, and `why` names the output that refuses a client."""
 
-from cluster.sessions import admitted, leave
 from harness import V311
+from harness.backup import operator
 from harness.login import bearer
+from harness.outputs.cases import LITTLE_ROOM, each
+from harness.outputs.kinds import ROOT
+from harness.sessions import admitted, leave
 from harness.wire import publish
-from outputs.cases import LITTLE_ROOM, each
-from outputs.kinds import ROOT
-from sinks.site import operator
 
 
 @each(kinds=("bridge", "sink"), in_ci="bridge")

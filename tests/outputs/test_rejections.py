@@ -5,12 +5,12 @@ import contextlib
 
 import pytest
 
-from bridges.brokers import bridge, rule
-from bridges.unruly import REFUSE, Remote
+from harness.bridges.brokers import bridge, rule
+from harness.bridges.unruly import REFUSE, Remote
+from harness.outputs import kinds
+from harness.outputs.cases import each
+from harness.outputs.site import SIZE
 from harness.wire import PUBLISH
-from outputs import kinds
-from outputs.cases import each
-from outputs.site import SIZE
 
 # The receivers reject messages of the usual size, and accept those of this one.
 SMALL = 100

@@ -2,8 +2,8 @@
 """An output that the settings lack takes nothing more, refuses nobody, and keeps its queue until it returns or is purged."""
 
 from harness.http import part
-from outputs.cases import LITTLE_ROOM, each
-from outputs.site import OUTPUTS
+from harness.outputs.cases import LITTLE_ROOM, each
+from harness.outputs.site import OUTPUTS
 
 
 def is_named(site, output):

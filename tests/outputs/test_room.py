@@ -5,14 +5,14 @@ import contextlib
 
 import pytest
 
-from cluster.sessions import admitted, resumed, sleeper
 from harness import V5, V311
+from harness.backup import operator
+from harness.outputs.cases import LITTLE_ROOM, QUEUED_BYTES, each
+from harness.outputs.kinds import FILTER, ROOT, Reader, key_in
+from harness.outputs.site import SIZE
+from harness.sessions import admitted, resumed, sleeper
+from harness.tenants import QUOTA_EXCEEDED, put
 from harness.wire import publish
-from outputs.cases import LITTLE_ROOM, QUEUED_BYTES, each
-from outputs.kinds import FILTER, ROOT, Reader, key_in
-from outputs.site import SIZE
-from sinks.site import operator
-from tenants.site import QUOTA_EXCEEDED, put
 
 # So many messages are more than a single output's share.
 SHARE = QUEUED_BYTES // 2 // SIZE + 1

@@ -7,12 +7,12 @@ import subprocess
 
 import pytest
 
-from auth.databases import Postgres
-from docs.machines import Machines
-from docs.pages import Page
-from docs.site import MESSAGES, OPERATIONS, Production
 from harness import DEADLINE, Deadline
 from harness.broker import ROOT
+from harness.manual.machines import Machines
+from harness.manual.pages import Page
+from harness.manual.production import MESSAGES, OPERATIONS, Production
+from harness.servers.databases import Postgres
 from package.built import output, package
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces and another user need root")

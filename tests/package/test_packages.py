@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from docs.pages import Page
 from harness import DEADLINE, Deadline
 from harness.broker import ROOT, binary
+from harness.manual.pages import Page
 from harness.ports import free_ports
 from package.built import PACKAGES, output, package
 

@@ -5,9 +5,9 @@ import contextlib
 
 import pytest
 
-from auth.databases import Postgres
-from sinks.servers import Influx, Measurement, Table
-from sinks.site import SinkBroker, settings
+from harness.outputs.sinks import SinkBroker, settings
+from harness.servers.databases import Postgres
+from harness.servers.sink_databases import Influx, Measurement, Table
 
 
 @pytest.fixture(scope="session")

@@ -7,13 +7,14 @@ import time
 
 import pytest
 
-from auth.databases import LOGIN, Postgres
-from auth.relay import Relay
-from bridges.operator import findings
 from harness import certificates
+from harness.outputs.sinks import flood
+from harness.problems import findings
+from harness.servers.databases import LOGIN, Postgres
+from harness.servers.relay import Relay
+from harness.servers.sink_databases import Table, Version2
 from harness.transport import LOOPBACK
-from sinks.servers import Table, Version2
-from sinks.site import flood, until
+from harness.waiting import until
 
 VALUE = {"n": "payload"}
 # the table's definition, what breaks it, the server's words, and what mends it

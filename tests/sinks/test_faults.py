@@ -9,18 +9,19 @@ import signal
 import pytest
 import yaml
 
-from auth.databases import PgBouncer, Postgres
-from auth.relay import Relay
-from bridges.traffic import Publisher
-from cluster.testbed import running
 from harness import V5
-from harness.backup import corqtt
+from harness.backup import corqtt, operator
+from harness.bridges.traffic import Publisher
+from harness.cluster import running
+from harness.outputs.sinks import SinkBroker, flood
 from harness.ports import free_ports
-from harness.redis import store_flags
+from harness.servers.databases import PgBouncer, Postgres
+from harness.servers.redis import store_flags
+from harness.servers.relay import Relay
+from harness.servers.sink_databases import Table
 from harness.transport import LOOPBACK, listener
+from harness.waiting import until
 from harness.wire import CONNACK, PUBLISH, opened, persistent
-from sinks.servers import Table
-from sinks.site import SinkBroker, flood, operator, until
 
 COLUMNS, SOURCES = "topic text, value int", {"topic": "topic", "value": "payload"}
 

@@ -10,9 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from auth.databases import DATABASE
-from sinks.servers import TOKEN, Version2
-from sinks.site import flood, until
+from harness.outputs.sinks import flood
+from harness.servers.databases import DATABASE
+from harness.servers.sink_databases import TOKEN, Version2
+from harness.waiting import until
 
 
 def without_time(points):

@@ -6,14 +6,15 @@ import json
 
 import pytest
 
-from auth.databases import LOGIN
-from auth.relay import Relay
-from bridges.brokers import bridge, rule
 from harness import V5, V311, wire
-from harness.backup import url
+from harness.backup import operator, url
+from harness.bridges.brokers import bridge, rule
 from harness.ctl import Ctl
-from sinks.site import flood, operator, until
-from tenants.site import door, listeners
+from harness.outputs.sinks import flood
+from harness.servers.databases import LOGIN
+from harness.servers.relay import Relay
+from harness.tenants import door, listeners
+from harness.waiting import until
 
 HOSTILE = "'); DROP TABLE readings; --\t\\N\r\n\\.\n\"$1 ü"
 

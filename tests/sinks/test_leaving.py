@@ -3,8 +3,9 @@
 
 import pytest
 
-from events.leaving import leavers
-from sinks.site import LETTERS, SinkBroker, until
+from harness.outputs.leaving import leavers
+from harness.outputs.sinks import LETTERS, SinkBroker
+from harness.waiting import until
 
 
 @pytest.mark.full

@@ -8,13 +8,14 @@ import time
 
 import pytest
 
-from cluster.testbed import running
-from harness.backup import url
+from harness.backup import operator, url
+from harness.cluster import running
 from harness.ctl import Ctl
-from harness.receiver import Receiver
-from sinks.servers import Version2
-from sinks.site import LETTERS, SinkBroker, flood, operator, until
-from tenants.site import TENANTS, door, listeners
+from harness.outputs.sinks import LETTERS, SinkBroker, flood
+from harness.servers.receiver import Receiver
+from harness.servers.sink_databases import Version2
+from harness.tenants import TENANTS, door, listeners
+from harness.waiting import until
 
 SINK = "sink/readings"
 

@@ -6,10 +6,10 @@ import json
 import pytest
 import yaml
 
-from auth.databases import LOGIN
-from docs.pages import Page
 from harness.broker import ROOT
-from sinks.site import until
+from harness.manual.pages import Page
+from harness.servers.databases import LOGIN
+from harness.waiting import until
 from sinks.test_devices import TASMOTA, ZIGBEE
 
 UPLINK = {"end_device_ids": {"device_id": "eui-1"}, "received_at": "2026-07-01T10:00:00.123456789Z"}

@@ -6,10 +6,11 @@ import contextlib
 import pytest
 
 from harness import V5, wire
-from harness.backup import corqtt, url
+from harness.backup import corqtt, operator, url
 from harness.ctl import Ctl
-from sinks.site import operator, settings, until
-from tenants.site import TENANTS, door, listeners, received
+from harness.outputs.sinks import settings
+from harness.tenants import TENANTS, door, listeners, received
+from harness.waiting import until
 
 WHO = {"topic": "topic", "payload": "payload", "publisher": "publisher", "tenant": "tenant"}
 

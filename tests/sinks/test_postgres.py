@@ -9,13 +9,14 @@ import time
 
 import pytest
 
-from auth.databases import LOGIN, PASSWORD, PgBouncer, Postgres
 from harness import V5, V311, certificates, wire
 from harness.backup import corqtt
-from harness.redis import store_flags
+from harness.outputs.sinks import flood, settings
+from harness.servers.databases import LOGIN, PASSWORD, PgBouncer, Postgres
+from harness.servers.redis import store_flags
+from harness.servers.sink_databases import Table
 from harness.transport import listener
-from sinks.servers import Table
-from sinks.site import flood, settings, until
+from harness.waiting import until
 
 NUMBER = {"n": "payload.n"}
 HOSTILE = "'); DROP TABLE readings; --\t\\N\r\n\\.\n\"$1 ü"

@@ -3,11 +3,13 @@
 
 import pytest
 
-from cluster.testbed import running
 from harness import V5, wire
+from harness.backup import operator
+from harness.cluster import running
+from harness.outputs.sinks import SinkBroker, flood
 from harness.ports import free_ports
-from harness.redis import store_flags
-from sinks.site import SinkBroker, flood, operator, until
+from harness.servers.redis import store_flags
+from harness.waiting import until
 
 SOURCES, COUNT = {"value": "payload"}, 1000
 

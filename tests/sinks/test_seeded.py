@@ -11,12 +11,13 @@ import time
 
 import pytest
 
-from auth.databases import LOGIN
-from bridges.moods import Moods
 from harness import V5, wire
-from harness.receiver import HANG_UP, LATE, TWICE
-from sinks.servers import Version2
-from sinks.site import LETTERS, until
+from harness.bridges.moods import Moods
+from harness.outputs.sinks import LETTERS
+from harness.servers.databases import LOGIN
+from harness.servers.receiver import HANG_UP, LATE, TWICE
+from harness.servers.sink_databases import Version2
+from harness.waiting import until
 
 SEEDS, BATCH = 500, 25
 SECONDS, STEP_SECONDS = 7, 0.2

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from auth.databases import LOGIN
-from sinks.site import flood
+from harness.outputs.sinks import flood
+from harness.servers.databases import LOGIN
 from sinks.test_jobs import send, tuples
 
 YEAR_2106 = (1 << 32) - 1

@@ -5,10 +5,10 @@ import os
 
 import pytest
 
-from damage.load import send, store_queues, take_queue
-from harness.redis import store_flags
+from harness.faults.disks import STORES, retained
+from harness.faults.scrubbing import send, store_queues, take_queue
+from harness.servers.redis import store_flags
 from harness.wire import opened
-from small.disks import STORES, retained
 
 pytestmark = pytest.mark.skipif("CORQTT_ARM64_BIN" not in os.environ, reason="the stage arm64 builds that broker")
 

@@ -3,52 +3,23 @@
 
 import lzma
 import time
-import uuid
 from datetime import datetime
 from pathlib import Path
 
 import pytest
-import yaml
 
-from api.routes import eventually
-from cluster.faults import FAKETIME
-from cluster.sessions import payloads_so_far, resumed, sleeper
 from harness import V5
-from harness.backup import Operator, corqtt
+from harness.backup import corqtt
+from harness.faults.clock import DAY, MINUTES, STEP, Machine
+from harness.faults.disks import STORES, connack, needs_root, retained
 from harness.login import bearer
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import payloads_so_far, resumed, sleeper
+from harness.waiting import until
 from harness.wire import opened, persistent, properties
-from small.disks import STORES, connack, needs_root, retained
 
 pytestmark = needs_root
-DAY, MINUTES = 86_400, 600
 CLIENT = "/api/v1/client"
-STEP = "the clock was set after a reboot"
-
-
-class Machine:
-    def __init__(self, spawn, folder, store):
-        self.spawn, self.folder, self.store = spawn, folder, store
-        self.operator = Operator(folder)
-        self.boot(0)
-
-    def boot(self, seconds):
-        (self.folder / "boot_id").write_text(f"{uuid.uuid4()}\n")
-        self.set_clock(seconds)
-
-    def set_clock(self, seconds):
-        (self.folder / "new").write_text(f"{seconds:+}")
-        (self.folder / "new").replace(self.folder / "clock")
-
-    def start(self):
-        faked = [f"LD_PRELOAD={FAKETIME}", f"FAKETIME_TIMESTAMP_FILE={self.folder}/clock", "FAKETIME_CACHE_DURATION=1"]
-        faked += ["FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
-        mount = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec env "$@"'
-        prefix = ["unshare", "--mount", "sh", "-c", mount, self.folder / "boot_id", *faked]
-        conf = yaml.safe_dump(self.operator.settings)
-        return self.spawn(
-            conf=conf, arguments=store_flags(self.store, self.folder / "store"), prefix=prefix, level="info", runtime="epoll"
-        )
 
 
 def store_all(broker, name):
@@ -82,7 +53,7 @@ def test_the_first_step_ages_what_was_stored_before_the_reboot(spawn, tmp_path, 
     machine.set_clock(3 * DAY)
     broker.await_line(STEP)
     left = {f"old {10 * DAY}".encode(), f"new {MINUTES}".encode(), f"new {10 * DAY}".encode()}
-    eventually(lambda: set(retained(broker, "state/#").values()), left.__eq__, "the old value expires")
+    until(lambda: set(retained(broker, "state/#").values()), left.__eq__, "the old value expires")
     if restart == "after":
         broker.stop()
         broker = machine.start()
@@ -104,7 +75,7 @@ def test_only_the_first_step_after_a_reboot_counts_and_people_see_the_true_time(
 
     def set_clock(days):
         machine.set_clock(days * DAY)
-        eventually(
+        until(
             lambda: days_ahead(api.get(f"/api/v1/mqtt/clients/{device}")["connected_at"]), lambda found: found == days, "true time"
         )
 
@@ -146,7 +117,7 @@ def test_a_power_cut_right_after_a_step_makes_no_downtime_of_it(spawn, tmp_path)
     assert opened(broker)[0].publish("command", b"x", qos=1).reason == 0
     before, began = broker.metric(commits), time.monotonic()
     machine.set_clock(0)
-    eventually(lambda: broker.metric(commits), before.__lt__, "the step is stored")
+    until(lambda: broker.metric(commits), before.__lt__, "the step is stored")
     assert time.monotonic() - began < 9, "it was only the heartbeat of an idle store"
     broker.kill()
     machine.boot(0)

@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 import yaml
 
-from api.routes import eventually
-from cluster.sessions import admitted, leave, resumed, sleeper
-from damage.load import EVENTS
 from harness import V5, Deadline
 from harness.backup import url
 from harness.broker import ExitedAtStart, binary
 from harness.ctl import Ctl
+from harness.faults.disks import STORES, connack, ext4, immutable, needs_loop, needs_root, retained, run, state, tmpfs
+from harness.faults.scrubbing import EVENTS
 from harness.http import Api
 from harness.login import initial_password_file
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, leave, resumed, sleeper
+from harness.waiting import until
 from harness.wire import PUBACK, opened, persistent, publish, will_of
-from small.disks import STORES, connack, ext4, immutable, needs_loop, needs_root, retained, run, state, tmpfs
 
 pytestmark = [needs_root, pytest.mark.parametrize("store", STORES)]
 STATUS = "/api/v1/mqtt/stat/history"
@@ -51,7 +51,7 @@ def settle_in(broker):
 
 
 def assert_serves_what_needs_no_store(broker, name, why):
-    eventually(lambda: state(broker), "unwritable".__eq__, "the failure shows")
+    until(lambda: state(broker), "unwritable".__eq__, "the failure shows")
     assert why in broker.await_line("ERROR", "cannot be written")
     assert why in str(Api(broker).get(STATUS))
     assert broker.metric("corqtt_store_unwritable") == 1
@@ -106,7 +106,7 @@ def test_a_broker_outlives_a_read_only_disk_and_starts_on_it(spawn, memory, stor
         broker = start()
         assert_serves_what_needs_no_store(broker, name, "Read-only")
         run("mount", "-o", "remount,rw", disk)
-        eventually(lambda: broker.starts, (2).__eq__, "it begins anew")
+        until(lambda: broker.starts, (2).__eq__, "it begins anew")
         wire = resumed(broker, V5, name)
         assert wire.expect_message().payload == b"before"
         broker.stop()
@@ -148,7 +148,7 @@ def test_what_waits_for_a_failed_disk_is_neither_acknowledged_nor_sent_until_it_
         assert reader.expect_message().payload == b"once"
         assert exact.receive().reason == 0
         stored = [b"before", *[b"during"] * (exact.expect(PUBACK).reason == 0), b"after"]
-        eventually(lambda: state(broker), "ok".__eq__, "the store is written again")
+        until(lambda: state(broker), "ok".__eq__, "the store is written again")
         assert waiting.publish("stored", b"after", qos=1).reason == 0
         assert broker.starts == 1
         broker.kill()
@@ -166,14 +166,14 @@ def test_a_deleted_store_is_noticed(spawn, tmp_path, store):
     shutil.rmtree(tmp_path / "store")
     assert_serves_what_needs_no_store(broker, name, "was deleted")
     device.close()
-    eventually(lambda: retained(broker, "state"), {"state": b"off"}.__eq__, "the will replaces the value")
+    until(lambda: retained(broker, "state"), {"state": b"off"}.__eq__, "the will replaces the value")
 
 
 @pytest.mark.full
 def test_a_ban_that_cannot_be_stored_holds_and_its_answer_says_so(spawn, tmp_path, store):
     broker = starter(spawn, store, tmp_path / "store")()
     shutil.rmtree(tmp_path / "store")
-    eventually(lambda: state(broker), "unwritable".__eq__, "the failure shows")
+    until(lambda: state(broker), "unwritable".__eq__, "the failure shows")
     refusal = Ctl(tmp_path, url(broker)).run("ban", "intruder", status=1).stderr
     assert "503" in refusal and "the change is in force, but is lost if the broker restarts" in refusal
     assert connack(broker, "intruder").reason == BANNED

@@ -7,14 +7,14 @@ import re
 
 import pytest
 
-from api.routes import eventually
-from cluster.sessions import resumed, sleeper
 from harness import V5
 from harness.broker import ROOT
 from harness.cluster import Cluster
-from harness.redis import store_flags
+from harness.faults.disks import STORES, ext4, needs_loop, needs_root, run, tmpfs
+from harness.servers.redis import store_flags
+from harness.sessions import resumed, sleeper
+from harness.waiting import until
 from harness.wire import PUBACK, opened, publish
-from small.disks import STORES, ext4, needs_loop, needs_root, run, tmpfs
 
 MB = 1_000_000
 LEAST, HOME, SITE, NODE = 32 * MB, 64 * MB, 256 * MB, 1000 * MB
@@ -59,11 +59,11 @@ def overflow(nodes, size, at_once, times):
     publish_all(nodes[0], ["flood"] * count, size, at_once)
 
     for node, name in zip(nodes, forgotten, strict=True):
-        eventually(lambda node=node: node.metric("corqtt_store_queued_bytes") <= node.metric(LIMIT), bool, "it is trimmed")
+        until(lambda node=node: node.metric("corqtt_store_queued_bytes") <= node.metric(LIMIT), bool, "it is trimmed")
         assert not re.search("no room|cannot reclaim|are refused", "".join(node.lines)), node.log_tail()
         oldest = int(resumed(node, V5, name).expect_message().payload[:8])
         assert limit / 2 < (count - oldest) * size <= node.metric(LIMIT)
-        eventually(lambda node=node: node.metric("corqtt_messages_dropped_total"), oldest.__eq__, "each drop is counted")
+        until(lambda node=node: node.metric("corqtt_messages_dropped_total"), oldest.__eq__, "each drop is counted")
     wire = resumed(nodes[0], V5, patient)
     assert [int(wire.expect_message().payload[:8]) for _ in range(10)] == list(range(10))
 
@@ -98,10 +98,10 @@ def test_what_a_gone_client_left_unacknowledged_is_trimmed_before_a_short_queue(
         for _ in range(count):
             wire.expect_message(acknowledge=False)
         wire.close()
-        eventually(lambda: broker.metric("clients_connected"), lambda open_now: open_now == 0, "the client is gone")
+        until(lambda: broker.metric("clients_connected"), lambda open_now: open_now == 0, "the client is gone")
 
-    eventually(lambda: broker.metric("corqtt_store_queued_bytes") <= limit, bool, "it is trimmed")
-    eventually(lambda: broker.metric("corqtt_messages_dropped_total"), bool, "the drops are counted")
+    until(lambda: broker.metric("corqtt_store_queued_bytes") <= limit, bool, "it is trimmed")
+    until(lambda: broker.metric("corqtt_messages_dropped_total"), bool, "the drops are counted")
     wire = resumed(broker, V5, patient)
     assert [int(wire.expect_message().payload[:8]) for _ in range(10)] == list(range(10))
 
@@ -114,7 +114,7 @@ def test_queues_of_one_message_are_trimmed_by_what_exceeds_the_limit(spawn, tmp_
     for topic in topics:
         sleeper(broker, topic)
     publish_all(broker, topics, size, 1)
-    eventually(lambda: broker.metric("corqtt_store_queued_bytes") <= limit, bool, "they are trimmed")
+    until(lambda: broker.metric("corqtt_store_queued_bytes") <= limit, bool, "they are trimmed")
     # each shard drops whole messages
     assert broker.metric("corqtt_store_queued_bytes") > limit - 3 * size
 

@@ -6,13 +6,13 @@ import time
 import pytest
 import yaml
 
-from api.routes import eventually
-from cluster.sessions import leave, resumed, sleeper
 from harness import V5, V311
 from harness.broker import resident_bytes
-from harness.redis import store_flags
+from harness.faults.disks import STORES, retained
+from harness.servers.redis import store_flags
+from harness.sessions import leave, resumed, sleeper
+from harness.waiting import until
 from harness.wire import opened, publish, will_of
-from small.disks import STORES, retained
 
 COMMITS = "corqtt_store_commit_seconds_count"
 pytestmark = pytest.mark.parametrize("store", STORES)
@@ -64,7 +64,7 @@ def test_retained_qos_0_messages_share_a_commit_and_are_stored_within_five_secon
         values[topic := f"sensor/{number % 30}"] = b"%d" % number
         wire.publish(topic, values[topic], retain=True)
         wire.expect_alive()
-    eventually(lambda: broker.metric("corqtt_store_operations_total"), lambda count: count >= 100, "all are committed")
+    until(lambda: broker.metric("corqtt_store_operations_total"), lambda count: count >= 100, "all are committed")
     assert broker.metric(COMMITS) - before <= (time.monotonic() - began) / 4 + 1
     broker.kill()
     assert retained(spawn(arguments=store_flags(store, tmp_path)), "sensor/#") == values
@@ -110,9 +110,9 @@ def test_a_will_and_a_removal_are_synced_at_once(spawn, tmp_path, store):
 def test_a_will_for_another_shard_is_in_the_next_commit(spawn, tmp_path, store):
     broker = spawn(arguments=store_flags(store, tmp_path), shards=8)
     device, _ = opened(broker, will=will_of(V5, "device", b"offline"), will_retain=True)
-    eventually(lambda: broker.metric(COMMITS), bool, "the commit of the CONNECT")
+    until(lambda: broker.metric(COMMITS), bool, "the commit of the CONNECT")
     before = broker.metric(COMMITS)
     device.close()
-    eventually(lambda: broker.metric(COMMITS), before.__lt__, "a commit")
+    until(lambda: broker.metric(COMMITS), before.__lt__, "a commit")
     broker.kill()
     assert retained(spawn(arguments=store_flags(store, tmp_path)), "device") == {"device": b"offline"}

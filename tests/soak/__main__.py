@@ -10,8 +10,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cluster.faults import FAKETIME
 from harness.broker import TARGET
+from harness.faults.clock import FAKETIME
 from soak.faults import FAULTS
 from soak.run import Plan, Soak
 

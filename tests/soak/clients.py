@@ -7,9 +7,9 @@ import math
 import time
 from types import SimpleNamespace
 
-from cluster.crowd import Moment, Receiver, Sender
-from crash.clients import key_of
 from harness import V5, V311
+from harness.traffic.clients import key_of
+from harness.traffic.crowd import Moment, Receiver, Sender
 
 QUOTA_EXCEEDED = 0x97
 

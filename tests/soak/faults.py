@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from harness.broker import binary
-from harness.damage import HARMS, harm
+from harness.faults.damage import HARMS, harm
 
 # a store takes messages again within this time after its disk has room
 FULL_LINGERS_SECONDS = 10

@@ -8,8 +8,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.testbed import TABLES
 from harness.broker import cpu_ns, resident_bytes
+from harness.cluster import TABLES
 
 WINDOW_SECONDS = 4
 MIB = 1 << 20

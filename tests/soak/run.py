@@ -11,8 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.crowd import Crowd
-from cluster.tally import Tally
+from harness.traffic.crowd import Crowd
+from harness.traffic.tally import Tally
 from soak import rest, schedule
 from soak.faults import FAULTS
 from soak.features import all_features

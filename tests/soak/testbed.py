@@ -17,13 +17,14 @@ from pathlib import Path
 
 import yaml
 
-from cluster.faults import FAKETIME
-from crash.power import Power
 from harness import Deadline
 from harness.backup import Operator
 from harness.broker import Broker, binary
+from harness.faults.clock import FAKETIME
+from harness.faults.power import Power
 from harness.login import bearer
 from harness.namespaces import Namespaces
+from harness.outputs.site import merged
 from harness.transport import LOOPBACK, Endpoint
 
 MQTT_PORT, HTTP_PORT, GOSSIP_PORT = 1883, 8080, 7946
@@ -40,13 +41,6 @@ RESTART_SECONDS = 5
 EXIT_SECONDS = 10
 LOGIN = {"username": "fleet", "password": b"secret"}
 USERS = {"password-hash": 0, "users": {"fleet": {"password": "secret", "acl": {"#": 3, "$SYS/#": 1}}}}
-
-
-def merged(one, other):
-    """Two blocks of settings as one. Lists are joined."""
-    if isinstance(one, dict):
-        return one | {key: merged(one[key], value) if key in one else value for key, value in other.items()}
-    return one + other if isinstance(one, list) else other
 
 
 class Node(Broker):

@@ -3,9 +3,10 @@
 
 from pathlib import Path
 
-from crash.backlog import Consumer, await_fact, has_only
 from harness.backup import corqtt
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.traffic.backlog import Consumer, has_only
+from harness.waiting import await_fact
 
 # `heir` has three messages of 153 bytes in all from a group's other member. The queue of another row is gone.
 VERSION_2 = Path(__file__).with_name("allowances-2.dump")

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cluster.sessions import admitted, attempt, resumed, sleeper
 from harness import V5, Deadline
 from harness.backup import PREAMBLE, ROUTE, Operator, corqtt, frames, url
 from harness.broker import ExitedAtStart, binary
@@ -20,9 +19,10 @@ from harness.certificates import authority
 from harness.client import World
 from harness.http import Api
 from harness.login import PASSWORD, bearer, dashboard_command, first_login, log_in
-from harness.redis import Redis, store_flags
+from harness.servers.redis import Redis, store_flags
+from harness.sessions import admitted, attempt, resumed, sleeper
+from harness.traffic.backups import Traffic, queued
 from harness.wire import PUBREC, PUBREL, ack, persistent, properties, publish
-from stores.traffic import Traffic, queued
 
 pytestmark = pytest.mark.skipif(bool(os.environ.get("CORQTT_TEST_DOUBLES")), reason="the doubles keep nothing")
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from harness import V5
-from harness.redis import Redis, store_flags
+from harness.servers.redis import Redis, store_flags
 from harness.wire import PUBACK, opened, publish
 
 pytestmark = pytest.mark.skipif(bool(os.environ.get("CORQTT_TEST_DOUBLES")), reason="the doubles keep nothing")

@@ -8,7 +8,7 @@ import pytest
 
 from harness import DEADLINE, V5, unique
 from harness.broker import binary
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
 from harness.wire import opened, persistent
 
 

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cluster.sessions import resumed, sleeper
 from harness import DEADLINE, V5, Deadline
 from harness.broker import ExitedAtStart, SpawnedBroker, binary
 from harness.cluster import NO_DRAIN_DELAY, PORTS, get, is_ready
+from harness.command_line import until
 from harness.ports import free_ports
-from inputs.process import until
+from harness.sessions import resumed, sleeper
 
 pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="a host name of its own needs root"),

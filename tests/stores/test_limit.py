@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from harness import V5, V311, Deadline, unique
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
 from harness.transport import LOOPBACK
 from harness.wire import disconnect, opened, persistent, publish
 

@@ -7,24 +7,24 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from crash.backlog import (
+from harness import V5
+from harness.backup import corqtt
+from harness.client import World
+from harness.cluster import get
+from harness.servers.redis import Redis, store_flags
+from harness.traffic.backlog import (
+    ENDED_MEMBER,
     QUEUED_BYTES,
     SMALL_PAGES,
     Consumer,
     Producer,
-    await_fact,
     await_pages,
     checked_rows,
     dropped,
     has_only,
     payload_of,
 )
-from crash.long_work import ENDED_MEMBER
-from harness import V5
-from harness.backup import corqtt
-from harness.client import World
-from harness.cluster import get
-from harness.redis import Redis, store_flags
+from harness.waiting import await_fact
 from harness.wire import properties
 
 COUNT = 300

@@ -5,13 +5,13 @@ import re
 
 import yaml
 
-from api.routes import eventually
-from cluster.sessions import admitted, sleeper
 from harness import V5
 from harness.backup import Operator, url
 from harness.ctl import Ctl
 from harness.login import bearer, dashboard_command
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, sleeper
+from harness.waiting import until
 from harness.wire import opened
 
 WARNING = "near queued-bytes"
@@ -35,13 +35,13 @@ def test_a_node_warns_once_and_names_the_longest_queues_of_all_its_shards(spawn,
     queued, limit = broker.metric("corqtt_store_queued_bytes"), broker.metric("corqtt_store_queued_max_bytes")
     assert f"queued_bytes={queued} limit={limit} " in line
     named = re.compile(f"{WARNING}.* {longest}$", re.MULTILINE)
-    eventually(lambda: ctl.run("status", status=None).stdout, named.search, "status names them")
+    until(lambda: ctl.run("status", status=None).stdout, named.search, "status names them")
     # that role may not list clients
     problems = str(bearer(broker, scraper).get("/api/v1/mqtt/stat/history"))
     assert WARNING in problems and names[-1] not in problems
 
     admitted(broker, V5, names[-1], clean=True)[0].close()
-    eventually(lambda: ctl.run("status", status=None).stdout, lambda status: WARNING not in status, "the warning ends")
+    until(lambda: ctl.run("status", status=None).stdout, lambda status: WARNING not in status, "the warning ends")
     assert sum(WARNING in line for line in broker.lines) == 1
 
 

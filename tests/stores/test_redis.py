@@ -7,11 +7,11 @@ import subprocess
 
 import pytest
 
-from api.routes import eventually
 from harness import DEADLINE, V5, V311, unique
 from harness.broker import binary
-from harness.redis import Redis, store_flags
+from harness.servers.redis import Redis, store_flags
 from harness.transport import LOOPBACK
+from harness.waiting import until
 from harness.wire import PUBACK, PUBLISH, SUBACK, opened, persistent, publish, subscribe
 
 
@@ -149,7 +149,7 @@ def test_a_second_broker_of_the_same_name_takes_over(redis, spawn, broker):
     topic = unique("t/")
     name = sleeper(broker, topic)
     # the commit of the client's leaving would end the first broker before the publisher does
-    eventually(lambda: broker.metric("corqtt_connections"), lambda count: count == 0, "the client has left")
+    until(lambda: broker.metric("corqtt_connections"), lambda count: count == 0, "the client has left")
     publisher, _ = opened(broker)
     # the session's shard puts that commit off until somebody waits for it
     assert publisher.publish(topic, b"early", qos=1).reason == 0

@@ -13,8 +13,8 @@ from harness import DEADLINE, V5, unique
 from harness.broker import ExitedAtStart
 from harness.certificates import authority
 from harness.ports import free_ports
-from harness.redis import Redis, store_flags
-from harness.redis_hosted import ClusterNode, Front, Sentinel, follow, until
+from harness.servers.redis import Redis, store_flags
+from harness.servers.redis_hosted import ClusterNode, Front, Sentinel, follow, until
 from harness.wire import PUBACK, Wire, ack, connect, opened, persistent, publish
 
 pytestmark = pytest.mark.skipif(bool(os.environ.get("CORQTT_TEST_DOUBLES")), reason="the doubles keep nothing")

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from harness import V5, V31, V311, Deadline, unique
-from harness.redis import Redis, store_flags
+from harness.servers.redis import Redis, store_flags
 from harness.wire import (
     PUBACK,
     PUBCOMP,

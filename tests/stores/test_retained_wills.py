@@ -12,16 +12,16 @@ from typing import Any
 import pytest
 import yaml
 
-from auth.service import Reply, Request, Service
-from cluster.sessions import is_unanswered, leave, sleeper
-from crash.power import Power
 from harness import V5, Deadline
 from harness.backup import Operator, corqtt
 from harness.broker import SpawnedBroker
-from harness.redis import Redis, store_flags
-from harness.slow_disk import slow_disk
+from harness.faults.power import Power
+from harness.faults.slow_disk import slow_disk
+from harness.servers.redis import Redis, store_flags
+from harness.servers.service import Reply, Request, Service
+from harness.sessions import is_unanswered, leave, sleeper
+from harness.traffic.presence import asking, await_status, fleet, online, statuses, storm, unstored
 from harness.wire import CONNACK, opened, persistent
-from stores.presence import asking, await_status, fleet, online, statuses, storm, unstored
 from stores.test_limit import LIMIT, fill
 
 pytestmark = pytest.mark.skipif(bool(os.environ.get("CORQTT_TEST_DOUBLES")), reason="the doubles keep nothing")

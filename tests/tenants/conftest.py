@@ -5,8 +5,8 @@ import contextlib
 
 import pytest
 
-from cluster.testbed import running
-from tenants.site import TENANTS, Clients, listeners, put
+from harness.cluster import running
+from harness.tenants import TENANTS, Clients, listeners, put
 
 
 @pytest.fixture

@@ -7,18 +7,18 @@ import json
 import pytest
 import yaml
 
-from api.routes import eventually
-from bridges.brokers import bridge, rule
-from bridges.operator import LETTERS, letters
-from cluster.sessions import leave
-from groups.site import dropped
 from harness import V5
 from harness.backup import Operator
+from harness.bridges.brokers import bridge, rule
 from harness.login import bearer
-from harness.receiver import Receiver
-from harness.redis import store_flags
+from harness.problems import LETTERS, letters
+from harness.servers.receiver import Receiver
+from harness.servers.redis import store_flags
+from harness.sessions import leave
+from harness.site import dropped
+from harness.tenants import TENANTS, listeners, received
+from harness.waiting import until
 from harness.wire import persistent
-from tenants.site import TENANTS, listeners, received
 from tenants.test_receivers import USERS
 
 BACK_END = {"username": "back-end", "password": b"x", **persistent(V5)}
@@ -86,10 +86,10 @@ def test_the_queue_of_an_offline_back_end_is_freed(spawn, clients, operator, set
     if is_killed:
         node.kill()
         node, api = start()
-    eventually(lambda: queued(api), len(payloads).__eq__, "only the other tenant's messages are left")
+    until(lambda: queued(api), len(payloads).__eq__, "only the other tenant's messages are left")
     if not is_killed:
         # the metrics are cached for 100 ms, also after the broker's own samples
-        eventually(lambda: dropped([node], "tenant-deleted"), len(payloads).__eq__, "all are counted")
+        until(lambda: dropped([node], "tenant-deleted"), len(payloads).__eq__, "all are counted")
         assert node.metric("corqtt_messages_dropped_total") == len(payloads)
     if flags:
         node.stop()
@@ -119,8 +119,8 @@ def test_what_an_outbox_brings_after_the_deletion_is_freed(start_cluster, client
     cluster.bring_back(2)
     cluster.await_ready()
     api = bearer(cluster.nodes[2], operator.token)
-    eventually(lambda: cluster.nodes[2].metric("corqtt_messages_dropped_total"), (500).__eq__, "the messages are dropped")
-    eventually(lambda: queued(api), (2).__eq__, "only the other tenant's messages are left")
+    until(lambda: cluster.nodes[2].metric("corqtt_messages_dropped_total"), (500).__eq__, "the messages are dropped")
+    until(lambda: queued(api), (2).__eq__, "only the other tenant's messages are left")
 
 
 def test_the_dead_letters_of_bridges_are_deleted(spawn, clients, operator):
@@ -138,7 +138,7 @@ def test_the_dead_letters_of_bridges_are_deleted(spawn, clients, operator):
         api.put(f"/api/v1/tenants/{name}")
         clients.connect(node, name, "c").publish("t", bytes(200), qos=1)
     before = {"bridge/acme": ["t"], "bridge/bolt": ["t"], "bridge/hub": ["acme/t", "bolt/t"]}
-    eventually(topics, before.__eq__, "each message is a dead letter")
+    until(topics, before.__eq__, "each message is a dead letter")
     api.delete("/api/v1/tenants/acme")
     assert topics() == {"bridge/bolt": ["t"], "bridge/hub": ["bolt/t"]}
 
@@ -159,7 +159,7 @@ def test_a_node_that_has_missed_the_deletion_deletes_its_dead_letters(start_clus
         count, device = len(tenants()), clients.connect(cluster.nodes[2], tenant, "c")
         for topic in ("bad", "good"):
             device.publish(topic, qos=1)
-        eventually(tenants, lambda found: len(found) > count, "the event is a dead letter")
+        until(tenants, lambda found: len(found) > count, "the event is a dead letter")
 
     for tenant in TENANTS:
         refuse(tenant)
@@ -168,7 +168,7 @@ def test_a_node_that_has_missed_the_deletion_deletes_its_dead_letters(start_clus
     api.put("/api/v1/tenants/acme")
     cluster.bring_back(2)
     cluster.await_ready()
-    eventually(tenants, [None, "bolt"].__eq__, "the former tenant's letter is gone")
+    until(tenants, [None, "bolt"].__eq__, "the former tenant's letter is gone")
     refuse("acme")
     api.delete("/api/v1/tenants/bolt")
     assert tenants() == [None, "acme"]
@@ -187,5 +187,5 @@ def test_the_queues_of_its_own_sessions_count_as_those_of_a_deleted_tenant(spawn
     for _ in range(300):
         device.publish("t", bytes(8000), qos=1)
     api.delete(f"/api/v1/tenants/{name}")
-    eventually(lambda: dropped([node], "tenant-deleted"), (300).__eq__, "all are counted")
+    until(lambda: dropped([node], "tenant-deleted"), (300).__eq__, "all are counted")
     assert node.metric("corqtt_messages_dropped_total") == 300

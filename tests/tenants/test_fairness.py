@@ -9,18 +9,18 @@ import time
 import pytest
 import yaml
 
-from api.routes import eventually
-from bridges.brokers import bridge, report, rule
-from bridges.operator import LETTERS, letters
-from cluster.sessions import HASTY, leave
 from harness import V5, unique
 from harness.backup import Operator
+from harness.bridges.brokers import bridge, report, rule
 from harness.http import Api
 from harness.login import bearer
-from harness.receiver import Receiver
-from harness.redis import store_flags
+from harness.problems import LETTERS, letters
+from harness.servers.receiver import Receiver
+from harness.servers.redis import store_flags
+from harness.sessions import HASTY, leave
+from harness.tenants import TENANTS, Clients, listeners, put, received
+from harness.waiting import until
 from harness.wire import disconnect, opened, persistent, properties, publish, will_of
-from tenants.site import TENANTS, Clients, listeners, put, received
 from tenants.test_deletion import operator, settings  # noqa: F401
 
 BACK_END, INSIDE = ({"username": name, "password": b"x"} for name in ("back-end", "inside"))
@@ -35,7 +35,7 @@ def test_a_device_that_publishes_and_leaves_at_the_rate_loses_nothing(node, clie
         listener.subscribe(topic)
     for number in range(10):
         clients.connect(node, "acme", f"flood{number}").send(publish(V5, "noise", bytes(4000)) * 5)
-    eventually(lambda: node.metric("corqtt_tenant_quota_reached_total"), bool, "the tenant is at its rate")
+    until(lambda: node.metric("corqtt_tenant_quota_reached_total"), bool, "the tenant is at its rate")
     device = clients.connect(node, "acme", "device", will=will_of(V5, "will", b"x"))
     device.send(publish(V5, "reading", b"21") + disconnect(V5))
     if closes:
@@ -52,7 +52,7 @@ def test_a_device_whose_disconnect_is_still_unread_loses_nothing(node, clients):
         listener.subscribe(topic)
     device = clients.connect(node, "acme", "device", will=will_of(V5, "will", b"x"))
     device.send(publish(V5, "reading", b"21") * 4)
-    eventually(lambda: node.metric("corqtt_tenant_quota_reached_total"), bool, "the tenant is at its rate")
+    until(lambda: node.metric("corqtt_tenant_quota_reached_total"), bool, "the tenant is at its rate")
     device.send(disconnect(V5))
     device.socket.shutdown(socket.SHUT_WR)
     clients.connect(node, "acme", "device")
@@ -92,7 +92,7 @@ def test_the_retries_of_a_suspended_tenant_leave_the_connect_rate_to_the_others(
     (thread := threading.Thread(target=retry)).start()
     clients.callback(thread.join)
     clients.callback(stop.set)
-    eventually(lambda: attempts.count(0x9F), (100).__le__, "acme is above the rate")
+    until(lambda: attempts.count(0x9F), (100).__le__, "acme is above the rate")
     reasons = []
     for _ in range(30):
         # half of the rate
@@ -119,7 +119,7 @@ def test_a_shared_bridge_sets_aside_the_commands_of_a_full_tenant(spawn, clients
         assert device.expect_message().payload == command
     api = bearer(node, operator.token)
     queued = api.get("/api/v1/mqtt/clients/c", tenant="acme")["queue"]
-    eventually(lambda: [each["bytes"] for each in letters(api, "bridge/hub")], commands[queued:].__eq__, "the rest is set aside")
+    until(lambda: [each["bytes"] for each in letters(api, "bridge/hub")], commands[queued:].__eq__, "the rest is set aside")
     put(node, "acme", queued_bytes=0, token=operator.token)
     outsider = clients.connect(node, None, "outsider")
     outsider.subscribe("$tenants/#")
@@ -174,7 +174,7 @@ def test_the_backlog_of_a_webhook_does_not_go_to_its_next_tenant(spawn, clients,
     put(node, "bolt", token=admin.token)
     clients.connect(node, "bolt", "c").publish("t", qos=1)
     api = bearer(node, admin.token)
-    eventually(lambda: len(letters(api, "webhook/backend")), (5).__eq__, "the backlog is set aside")
+    until(lambda: len(letters(api, "webhook/backend")), (5).__eq__, "the backlog is set aside")
     api.post(f"{LETTERS}/resend", source="webhook/backend")
     assert [event["tenant"] for event in later.await_events(1)] == ["bolt"]
     change(clients.enter_context(contextlib.closing(former.open())), "acme")
@@ -219,10 +219,10 @@ def test_a_will_from_a_dead_node_does_not_outlive_its_tenant(start_cluster, clie
         clients.connect(last, name, "c", **INSIDE, **will, **persistent(V5)).subscribe("t")
     last.kill()
     api = bearer(first, operator.token)
-    eventually(lambda: api.request("DELETE", "/api/v1/tenants/acme").status, (503).__ne__, "acme is deleted")
+    until(lambda: api.request("DELETE", "/api/v1/tenants/acme").status, (503).__ne__, "acme is deleted")
     api.put("/api/v1/tenants/acme")
     assert back_end.receive(60).topic == "$tenants/bolt/will"
-    eventually(lambda: api.get("/api/v1/tenants/bolt")["usage"]["sessions"], (1).__eq__, "the node is adopted")
+    until(lambda: api.get("/api/v1/tenants/bolt")["usage"]["sessions"], (1).__eq__, "the node is adopted")
     assert received(back_end) == []
 
 
@@ -235,9 +235,9 @@ def test_further_clients_of_a_tenant_whose_requests_hang_hold_nobody_up(start_no
     for count in (1, 2):
         clients.connect(node, "acme", f"c{count}").publish(f"t{count}", qos=1)
         # only an event that arrives after the hanging request has begun shows that the receiver works
-        eventually(lambda: receiver.requests, bool, "acme's first request hangs")
+        until(lambda: receiver.requests, bool, "acme's first request hangs")
         device.publish("t", qos=1)
-        eventually(lambda: node.metric("corqtt_webhook_waiting_clients"), count.__eq__, "that client waits aside")
+        until(lambda: node.metric("corqtt_webhook_waiting_clients"), count.__eq__, "that client waits aside")
     # a client that is tried among the others moves only after two timeouts
     assert sum(request.events[0]["topic"] == "t2" for request in receiver.requests) <= 1
     receiver.await_events(2)

@@ -13,6 +13,7 @@ import yaml
 from harness import V5
 from harness.broker import ROOT
 from harness.http import Api
+from harness.tenants import TENANTS, Clients, door, put, received
 from harness.wire import (
     CONNACK,
     PING,
@@ -28,7 +29,6 @@ from harness.wire import (
     unsubscribe,
     will_of,
 )
-from tenants.site import TENANTS, Clients, door, put, received
 
 IDS = ("a", "b", "c")
 TOPICS = ("x", "x/y", "/", "$x", "acme/x", "$tenants/acme/x")

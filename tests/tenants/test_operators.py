@@ -6,14 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.sessions import leave
 from harness import V5, Deadline
 from harness.backup import Operator, url
 from harness.ctl import Ctl
 from harness.http import Api
 from harness.login import bearer
+from harness.sessions import leave
+from harness.tenants import ADMINISTRATIVE_ACTION, NOT_AUTHORIZED, TENANTS, await_usage, put, received
 from harness.wire import persistent, will_of
-from tenants.site import ADMINISTRATIVE_ACTION, NOT_AUTHORIZED, TENANTS, await_usage, put, received
 
 
 def test_a_change_keeps_what_it_does_not_name_and_a_wrong_one_changes_nothing(node):

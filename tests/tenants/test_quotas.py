@@ -7,12 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import yaml
 
-from cluster.sessions import leave
 from harness import V5, Deadline, unique
 from harness.http import Api
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import leave
+from harness.tenants import QUOTA_EXCEEDED, await_usage, put, received
 from harness.wire import CONNACK, SUBACK, persistent, publish, subscribe, will_of
-from tenants.site import QUOTA_EXCEEDED, await_usage, put, received
 
 KIB = b"x" * 1024
 

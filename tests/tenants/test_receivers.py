@@ -7,13 +7,13 @@ from collections import Counter
 import pytest
 import yaml
 
-from bridges.brokers import bridge, report, rule
 from harness import V5
 from harness.backup import Operator
+from harness.bridges.brokers import bridge, report, rule
 from harness.login import bearer
-from harness.receiver import Receiver
+from harness.servers.receiver import Receiver
+from harness.tenants import NOT_AUTHORIZED, TENANTS, listeners, received
 from harness.wire import opened, persistent
-from tenants.site import NOT_AUTHORIZED, TENANTS, listeners, received
 
 USERS = {
     "back-end": {"password": "x", "acl": {"$tenants/#": 3, "$tenants/bolt/secret": 0, "#": 3}},

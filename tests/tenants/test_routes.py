@@ -6,17 +6,17 @@ import contextlib
 import pytest
 import yaml
 
-from api.routes import eventually
-from bridges.brokers import bridge, rule
-from bridges.operator import LETTERS
-from cluster.sessions import leave
 from harness import V5
 from harness.backup import Operator, url
+from harness.bridges.brokers import bridge, rule
 from harness.ctl import Ctl
 from harness.login import bearer
-from harness.receiver import Receiver
+from harness.problems import LETTERS
+from harness.servers.receiver import Receiver
+from harness.sessions import leave
+from harness.tenants import ADMINISTRATIVE_ACTION, TENANTS, listeners, put
+from harness.waiting import until
 from harness.wire import persistent
-from tenants.site import ADMINISTRATIVE_ACTION, TENANTS, listeners, put
 
 PUMP = {"username": "pump", "password": b"x"}
 RULE = {"topic": "#", "access": 0}
@@ -109,14 +109,14 @@ def test_no_changing_route_touches_another_tenant(start, start_cluster, spawn, c
     sleeper.subscribe("kept", 1)
     sleeper.subscribe("$share/g/kept", 1)
     leave(sleeper)
-    eventually(lambda: api.get("/api/v1/bridges")[0]["state"], "connected".__eq__, "the bridge is connected")
+    until(lambda: api.get("/api/v1/bridges")[0]["state"], "connected".__eq__, "the bridge is connected")
     device = clients.connect(node, None, "device", **PUMP)
     device.publish("kept", b"old", qos=1, retain=True)
     device.publish("large", bytes(200), qos=1)
     device.publish("$delayed/3600/kept", b"later", qos=1)
     api.post("/api/v1/bans", {"kind": "client_id", "value": "banned"}, tenant="acme")
     trace = api.post("/api/v1/traces", {"client_id": "device"}, tenant="acme")["id"]
-    eventually(lambda: api.get(LETTERS, tenant="acme"), bool, "acme has a dead letter")
+    until(lambda: api.get(LETTERS, tenant="acme"), bool, "acme has a dead letter")
 
     def state():
         device.expect_alive()

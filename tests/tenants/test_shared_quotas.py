@@ -9,14 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.sessions import leave
-from cluster.testbed import running
 from harness import V5, Deadline, unique
 from harness.broker import SpawnedBroker
+from harness.cluster import running
 from harness.http import Api
-from harness.redis import store_flags
-from harness.wire import PUBACK, PUBREC, SUBACK, Wire, connect, persistent, properties, publish, subscribe
-from tenants.site import QUOTA_EXCEEDED, Clients, await_usage, door, listeners, put
+from harness.servers.redis import store_flags
+from harness.sessions import leave
+from harness.tenants import Clients, await_usage, burst, door, drain, listeners, put
+from harness.wire import PUBREC, SUBACK, Wire, connect, persistent, properties, publish, subscribe
 
 SEEDS = range(int(os.environ.get("CORQTT_TEST_ROUNDS", "2")))
 # what a message counts beside its payload: its topic and its tenant's namespace
@@ -50,19 +50,6 @@ def each_at_once(work, items):
         return list(pool.map(work, items))
 
 
-def burst(wire, messages, **settings):
-    """Publishes topics with payloads at QoS 1, a hundred at a time. Returns those that were accepted."""
-    accepted = []
-    for start in range(0, len(messages), 100):
-        some = {wire.pid(): message for message in messages[start : start + 100]}
-        wire.send(b"".join(publish(V5, *message, qos=1, pid=pid, **settings) for pid, message in some.items()))
-        for _ in some:
-            answer = wire.expect(PUBACK)
-            assert answer.reason < 0x80 or answer.reason == QUOTA_EXCEEDED
-            accepted += [some[answer.pid]] * (answer.reason < 0x80)
-    return accepted
-
-
 def draw_load(draw, topic_of):
     """For each publisher, its topics and payloads."""
 
@@ -74,10 +61,6 @@ def draw_load(draw, topic_of):
 
 def size_of(messages):
     return sum(len(payload) + OVERHEAD for _, payload in messages)
-
-
-def drain(wire, count):
-    return [(message.topic, message.payload) for message in (wire.expect_message() for _ in range(count))]
 
 
 def test_a_burst_below_the_quota_reaches_a_slow_subscriber_on_another_node(nodes, clients):

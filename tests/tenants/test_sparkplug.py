@@ -7,8 +7,8 @@ import yaml
 from harness import V5, unique
 from harness.http import Api
 from harness.login import first_login
+from harness.tenants import NOT_AUTHORIZED, TENANTS, received
 from harness.wire import Wire, persistent, will_of
-from tenants.site import NOT_AUTHORIZED, TENANTS, received
 
 AWARE = "mqtt: {options: {sparkplug-aware: true}}"
 COPIES = "$sparkplug/certificates/"

@@ -5,13 +5,13 @@ import json
 
 import pytest
 
-from cluster.sessions import HASTY, await_adoption, leave
 from harness import V5, Deadline
 from harness.backup import Operator, corqtt
 from harness.http import Api
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import HASTY, await_adoption, leave
+from harness.tenants import NOT_AUTHORIZED, TENANTS, await_usage, listeners, put, received
 from harness.wire import persistent
-from tenants.site import NOT_AUTHORIZED, TENANTS, await_usage, listeners, put, received
 
 
 def leave_data(node, clients):

@@ -6,36 +6,16 @@ import time
 
 import pytest
 
-from api.routes import eventually
-from cluster.sessions import HASTY, leave
 from harness import V5
 from harness.backup import Operator, corqtt, url
 from harness.ctl import Ctl
 from harness.http import Api
-from harness.redis import store_flags
-from harness.wire import persistent, properties, publish
-from tenants.site import listeners, put
+from harness.servers.redis import store_flags
+from harness.sessions import HASTY, leave
+from harness.tenants import await_totals, exchange, listeners, put
+from harness.wire import persistent
 
-NAMES = ("messages_received", "bytes_received", "messages_sent", "bytes_sent")
 STORE_SECONDS = 15
-
-
-def await_totals(node, *counts, name="acme"):
-    wanted = dict(zip(NAMES, counts, strict=True))
-    eventually(lambda: Api(node).get(f"/api/v1/tenants/{name}")["totals"], wanted.__eq__, f"{name} has the totals {wanted}")
-
-
-def exchange(clients, sender, receiver):
-    """Ten messages of 100 bytes, each to two clients."""
-    subscribers = [clients.connect(receiver, "acme", f"s{qos}", block=properties(receive_maximum=2)) for qos in (0, 1)]
-    for qos, wire in enumerate(subscribers):
-        wire.subscribe("t", qos)
-    publisher = clients.connect(sender, "acme", "publisher")
-    publisher.send(b"".join(publish(V5, "t", bytes(100), qos=1, pid=pid) for pid in range(1, 11)))
-    for wire in subscribers:
-        for _ in range(10):
-            wire.expect_message()
-        leave(wire)
 
 
 def test_the_totals_outlast_a_restart_and_a_backup_but_not_their_tenant(start_node, spawn, clients, tmp_path):

@@ -8,9 +8,9 @@ import shutil
 import socket
 import subprocess
 
-from docs.examples import Examples
 from harness import Deadline
 from harness.broker import ROOT
+from harness.manual.examples import Examples
 from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint
 

@@ -9,9 +9,9 @@ from cryptography import x509
 
 from harness import V5, unique
 from harness.certificates import Authority, constraints, key_usage
+from harness.openssl import version_1
 from harness.transport import LOOPBACK, listener
 from harness.wire import Wire, connect
-from inputs.test_certificates import version_1
 
 
 @pytest.fixture

@@ -10,9 +10,9 @@ from cryptography import x509
 from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import NameOID
 
-from docs.examples import Examples
 from harness import V5, certificates, unique
 from harness.broker import ExitedAtStart, SpawnedBroker
+from harness.manual.examples import Examples
 from harness.transport import LOOPBACK, listener, proxy_v2
 from harness.wire import CONNACK, Wire, connect
 from transports.proxies import haproxy

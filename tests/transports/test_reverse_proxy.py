@@ -6,12 +6,12 @@ import contextlib
 import pytest
 import yaml
 
-from api.routes import eventually
-from auth.service import Service
 from harness import V5, unique
 from harness.broker import SpawnedBroker
 from harness.login import first_login
+from harness.servers.service import Service
 from harness.transport import LOOPBACK, Endpoint, listener, proxy_v1, proxy_v2
+from harness.waiting import until
 from harness.websocket import Refused, WebSocket
 from harness.wire import CONNACK, Wire, connect
 from transports.proxies import nginx
@@ -125,7 +125,7 @@ def test_behind_nginx_each_client_has_its_own_limit_of_connections(spawn, tmp_pa
         broker.await_line("connections-per-ip", "last=127.0.0.2:0")
         clients[0].close()
         # the log line comes before the connection is released
-        eventually(lambda: broker.metric("corqtt_connections"), lambda count: count == 2, "two connections are left")
+        until(lambda: broker.metric("corqtt_connections"), lambda count: count == 2, "two connections are left")
         assert logged_remote(broker, upgrade(front, source="127.0.0.2")) == "127.0.0.2:0"
 
 

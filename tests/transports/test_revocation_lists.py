@@ -17,9 +17,9 @@ from cryptography.x509.oid import NameOID
 from harness import DEADLINE, V5, unique
 from harness.broker import ExitedAtStart
 from harness.certificates import DAY, Authority, constraints, key_usage, pem
+from harness.openssl import distribution_point
 from harness.transport import LOOPBACK, listener
 from harness.wire import Wire, connect
-from inputs.test_certificates import distribution_point
 
 KEYS = {
     "p256": lambda: ec.generate_private_key(ec.SECP256R1()),

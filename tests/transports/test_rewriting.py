@@ -8,18 +8,17 @@ from pathlib import Path
 import pytest
 import yaml
 
-from auth.test_tenants import Operator
-from cluster.sessions import HASTY, admitted, await_adoption, leave, resumed
-from cluster.testbed import running
 from harness import V5, V311, VERSIONS
-from harness.backup import corqtt
+from harness.backup import Operator, corqtt
 from harness.broker import ExitedAtStart
+from harness.cluster import running
 from harness.http import Api
 from harness.login import bearer
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import HASTY, admitted, await_adoption, leave, resumed
+from harness.tenants import NOT_AUTHORIZED, put, received
 from harness.transport import listener
 from harness.wire import SUBACK, UNSUBACK, Wire, persistent, properties, publish, subscribe, unsubscribe, will_of
-from tenants.site import NOT_AUTHORIZED, put, received
 
 PAIRS = [{"client": "evse/+kind/+id", "broker": "cp/+id/+kind"}]
 NEW, OLD, OTHER, NEW_ACME, OLD_ACME = range(5)

@@ -7,9 +7,9 @@ import ssl
 
 import pytest
 
-from bridges.operator import await_problem
 from harness import V5, Deadline, certificates, unique
 from harness.broker import run_to_end
+from harness.problems import await_problem
 from harness.transport import listener
 from harness.wire import CONNACK, Wire, connect, disconnect
 

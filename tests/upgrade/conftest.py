@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The binaries of the latest release and of the one before, and the fixtures of tests/outputs."""
+"""The binaries of the latest release and of the one before, and the fixtures of a site with outputs."""
 
 import os
 from pathlib import Path
 
 import pytest
 
-from outputs.conftest import kafka, new_output, new_site, postgres, stack
+from harness.outputs.fixtures import kafka, new_output, new_site, postgres, stack
 
 __all__ = ["kafka", "new_output", "new_site", "postgres", "stack"]
 

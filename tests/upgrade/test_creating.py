@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A request keeps its precondition when a node of this build passes it on to a leader of the release."""
 
-from api.plant import settings
-from api.test_creating import BANS, CHANGE, CREATE, TENANTS
-from cluster.testbed import running
+from harness.auth.plant import settings
+from harness.cluster import running
 from harness.login import bearer
+from harness.preconditions import BANS, CHANGE, CREATE, TENANTS
 
 
 def test_creating_replaces_nothing_beside_nodes_of_the_release(previous, tmp_path):

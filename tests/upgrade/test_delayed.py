@@ -3,9 +3,9 @@
 
 import pytest
 
-from cluster.sessions import resumed, sleeper
-from delayed.schedule import await_waiting, offer
 from harness import V5
+from harness.sessions import resumed, sleeper
+from harness.traffic.delayed import await_waiting, offer
 from upgrade.test_outputs import replace
 
 pytestmark = pytest.mark.full

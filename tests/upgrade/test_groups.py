@@ -5,11 +5,11 @@ import contextlib
 
 import pytest
 
-from cluster.sessions import ADOPTION_SECONDS
-from cluster.upgrade import await_new_level
-from groups.crew import Crew
-from groups.test_order_faults import GROUPS, SETTINGS, assert_in_order, key
+from harness.releases.upgrade import await_new_level
+from harness.sessions import ADOPTION_SECONDS
 from harness.site import Site
+from harness.traffic.crew import Crew
+from harness.traffic.ordered import GROUPS, SETTINGS, assert_in_order, key
 
 pytestmark = pytest.mark.full
 

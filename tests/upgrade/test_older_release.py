@@ -3,12 +3,11 @@
 
 import pytest
 
-from cluster.fleet import logs
-from cluster.sessions import ADOPTION_SECONDS, payloads_so_far, resumed, sleeper
-from cluster.testbed import client, running
-from cluster.upgrade import LEVEL, level_of, levels
 from harness import V5
-from harness.cluster import is_ready
+from harness.cluster import client, is_ready, running
+from harness.releases.upgrade import LEVEL, level_of, levels
+from harness.sessions import ADOPTION_SECONDS, payloads_so_far, resumed, sleeper
+from harness.traffic.fleet import logs
 
 pytestmark = pytest.mark.full
 

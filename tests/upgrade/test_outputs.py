@@ -3,12 +3,12 @@
 
 import pytest
 
-from cluster.sessions import ADOPTION_SECONDS
-from cluster.upgrade import await_new_level
-from compatibility.old_files import await_no_old_files, old_files
 from harness import Deadline
-from outputs.cases import KINDS
-from outputs.letters import Picky
+from harness.outputs.cases import KINDS
+from harness.outputs.letters import Picky
+from harness.releases.old_files import await_no_old_files, old_files
+from harness.releases.upgrade import await_new_level
+from harness.sessions import ADOPTION_SECONDS
 
 pytestmark = pytest.mark.full
 

@@ -9,26 +9,24 @@ import re
 
 import pytest
 
-from auth.databases import Postgres
-from cluster import mixed
-from cluster.keeping import Plan, run
-from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed
-from cluster.testbed import running
-from compatibility.content import BANNED
-from docs import site as production
-from groups.crew import Crew
 from harness import V5
-from harness.backup import url
+from harness.backup import operator, url
 from harness.broker import binary
+from harness.cluster import running
 from harness.ctl import Ctl
+from harness.faults.keeping import Plan, run
 from harness.http import Api
+from harness.manual import production
+from harness.outputs.sinks import SinkBroker
+from harness.releases import mixed
+from harness.servers.databases import Postgres
+from harness.servers.sink_databases import Table
+from harness.sessions import BANNED, admitted, attempt, leave, payloads_so_far, resumed
 from harness.site import Site
+from harness.tenants import Clients, await_totals, burst, door, drain, exchange, listeners, put
+from harness.traffic.crew import Crew
+from harness.waiting import until
 from harness.wire import persistent
-from sinks.servers import Table
-from sinks.site import SinkBroker, operator, until
-from tenants.site import Clients, door, listeners, put
-from tenants.test_shared_quotas import burst, drain
-from tenants.test_totals import await_totals, exchange
 
 
 @pytest.mark.parametrize("store", ("fjall", "redb", "redis"))

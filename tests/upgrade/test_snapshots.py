@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from cluster.sessions import admitted
-from cluster.testbed import await_equal_tables, running
-from compatibility.snapshots import LONG_TOPIC, fill_log
 from harness import V5
+from harness.cluster import await_equal_tables, running
+from harness.sessions import admitted
+from harness.snapshots import LONG_TOPIC, fill_log
 
 pytestmark = pytest.mark.full
 

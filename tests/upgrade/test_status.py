@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from api.routes import eventually
-from cluster.faults import FAKETIME
-from cluster.links import ctl
-from cluster.testbed import running
+from harness.cluster import running
+from harness.ctl import ctl
+from harness.faults.clock import FAKETIME
+from harness.waiting import until
 
 pytestmark = pytest.mark.full
 
@@ -20,4 +20,4 @@ def test_a_node_of_the_previous_release_is_named_and_so_is_its_clock(previous, t
         cluster.nodes[2].stop()
         cluster.nodes[2] = cluster.spawn(2, env={"LD_PRELOAD": FAKETIME, "FAKETIME": "+600s", "FAKETIME_DONT_FAKE_MONOTONIC": "1"})
         for pattern in (r"note: node1: it runs version \S+, but node2 runs \S+, node3 runs", r"clock .*is (9m 5|10m).* ahead"):
-            eventually(lambda: ctl(cluster, 0, "status", status=None), re.compile(pattern).search, pattern)
+            until(lambda: ctl(cluster, 0, "status", status=None), re.compile(pattern).search, pattern)

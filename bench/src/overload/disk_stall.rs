@@ -2,7 +2,7 @@
 
 //! A steady durable load during which the broker's disk stalls once, and how soon the PUBACK latency recovers.
 //!
-//! The disk stalls while `--stall-file` exists: the broker preloads `tests/harness/slow_disk.c`, which looks for that file.
+//! The disk stalls while `--stall-file` exists: the broker preloads `tests/harness/faults/slow_disk.c`, which looks for that file.
 
 use std::fs::{self, File};
 use std::path::Path;

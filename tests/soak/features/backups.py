@@ -9,11 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import yaml
 
-from cluster.sessions import admitted, payloads_so_far, resumed
 from harness import V5
 from harness.backup import corqtt, url
 from harness.broker import SpawnedBroker, binary
-from harness.redis import store_flags
+from harness.servers.redis import store_flags
+from harness.sessions import admitted, payloads_so_far, resumed
 from soak.clients import Sink, Source
 from soak.features import Feature
 from soak.testbed import LOGIN, RECOVERY_SECONDS

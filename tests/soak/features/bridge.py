@@ -3,8 +3,8 @@
 
 import collections
 
-from bridges.brokers import Mosquitto, rule
 from harness import V5
+from harness.bridges.brokers import Mosquitto, rule
 from harness.wire import properties
 from soak.clients import Sink, Source
 from soak.features import Feature

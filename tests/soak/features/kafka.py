@@ -7,8 +7,8 @@ import time
 
 import yaml
 
-from bridges.link import Link
-from harness.kafka import Kafka as Server
+from harness.bridges.link import Link
+from harness.servers.kafka import Kafka as Server
 from soak.clients import Destination, Source
 from soak.features import Feature
 

@@ -3,10 +3,10 @@
 
 import json
 
-from cluster.crowd import Receiver
-from events.presence import FILTER, online
 from harness import V5
-from harness.receiver import Receiver as Webhook
+from harness.outputs.presence import FILTER, online
+from harness.servers.receiver import Receiver as Webhook
+from harness.traffic.crowd import Receiver
 from soak.features import Feature
 
 

@@ -5,8 +5,8 @@ import collections
 import contextlib
 import time
 
-from cluster.sessions import admitted
 from harness import V5, Deadline
+from harness.sessions import admitted
 from harness.wire import publish
 from soak.clients import Source
 from soak.features import Feature

@@ -5,9 +5,9 @@ import contextlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from auth.databases import Postgres
+from harness.servers.databases import Postgres
+from harness.servers.sink_databases import Table
 from harness.transport import LOOPBACK
-from sinks.servers import Table
 from soak.clients import Destination, Source
 from soak.features import Feature
 

@@ -5,12 +5,12 @@ import base64
 import json
 from types import SimpleNamespace
 
-from bridges.brokers import rule
-from bridges.moods import Moods
-from bridges.unruly import Remote
-from crash.clients import key_of
 from harness import V5
-from harness.receiver import Receiver
+from harness.bridges.brokers import rule
+from harness.bridges.moods import Moods
+from harness.bridges.unruly import Remote
+from harness.servers.receiver import Receiver
+from harness.traffic.clients import key_of
 from harness.wire import PUBLISH
 from soak.clients import Source, payload_in
 from soak.features import Feature

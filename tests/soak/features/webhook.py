@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A webhook whose receiver is away half of the time, so that the faults meet a backlog. The tally counts it as a subscriber."""
 
-from harness.receiver import Receiver
+from harness.servers.receiver import Receiver
 from soak.clients import Destination, Source
 from soak.features import Feature
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clients with a will come and go without DISCONNECT. Each will that the cluster knew of reaches each subscriber once."""
 
-from cluster.crowd import Mortal, Receiver
 from harness import V5
+from harness.traffic.crowd import Mortal, Receiver
 from harness.wire import persistent, will_of
 from soak.features import Feature
 

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Brokers with logins, and their sources of users."""
