@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 
 from harness.broker import ROOT, TARGET
-from library import outside
+from releases.library import outside
 
 
 def cpu_seconds(folder: Path, *arguments: str) -> float:

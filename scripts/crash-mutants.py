@@ -79,7 +79,7 @@ MUTANTS = {
         "shards/src/flows/mqtt/accept.rs",
         "let ended = self.persistence.is_ending(",
         "let ended = false && self.persistence.is_ending(",
-        "tests/crash/test_clean_start.py::test_a_clean_start_gets_no_connack",
+        "tests/durability/crash/test_clean_start.py::test_a_clean_start_gets_no_connack",
         None,
     ),
     "suback-before-the-subscription": (

@@ -9,37 +9,37 @@ set -euo pipefail
 
 # Name | Python module, or shell script below bench/ | needs, which `provide` explains | summary
 readonly RUNS="\
-access           | features/access.sh   | release                | the memory of idle clients with access rules; logins at Redis
-backlog          | backlog              | release files patience | backlogs far larger than memory-max, each figure beside its goal
-bridges          | features.bridges     | release                | MQTT bridges: CPU time, a long distance, an outage, failover
-builds           | builds               |                        | the CPU time of fresh builds: the small form against the whole broker
-cluster faults   | cluster.faults       | release files          | tables, wills and clients through each fault (needs root)
-cluster figures  | clusters.figures     | release files          | delays across nodes, a new leader, nodes that join and restart
-cluster fleet    | clusters.fleet       | release-broker files patience | a million offline devices: memory, restarts, a command to all, an adoption
-cluster handover | cluster.handover     | release files          | sessions with full queues that move from node to node
-cluster history  | clusters.history     | release-broker files patience | memory and disk at rest, after many clients and topics have come and gone
-cluster keeping  | harness.faults.keeping | release files          | messages lost, doubled or reordered by each fault (needs root)
-cluster overload | clusters.overload    | release files          | a paused node, a burst, a broadcast, a stalled disk
-cluster replicas | clusters.replicas    | release files          | the cost of copies, a slow or full follower, a new copy (needs root)
-cluster sizing   | clusters.sizing      | release files          | the cost of a client and a filter, and what ten million clients need
-cluster speed    | clusters.speed       | release files          | the cost of shards, a cluster and a store, for one binary or several
-cluster storm    | clusters.storm       | release files          | reconnect storms, restarts, slow links, upgrades (needs root)
-crash            | crash.crash          | ci-broker              | kills the broker under load and counts acknowledged losses
-crates           | crates.sh            |                        | the codec and the topic tables alone, with cargo bench
-delayed          | features.delayed     | release-broker patience | the memory of a million delayed messages, and how late they come on three nodes
-events           | features.events      | release files memory   | webhook rates, a storm with presence topics, the cost of a CONNECT
-hostile          | single.hostile       | release files          | hostile input and overload at full size, beside a probe
-instructions     | single.instructions  | release                | instructions per message of several builds or settings, by callgrind
-kafka            | features.kafka       | release kafka memory   | the Kafka bridge beside a bare producer
-login-storm      | features.login_storm | release files          | fleets that log in at once, and a right login beside wrong ones
-one-core         | single/one-core.sh   | release                | CPU time, latency and memory of one shard, beside mosquitto and a relay
-quic             | single/quic.sh       | release                | CPU time per message and memory per connection, over QUIC and TLS
-sinks            | features.sinks       | release-broker patience | a sink's backlog beside a bare COPY, bad payloads, a long outage
-small            | single.small         | release-broker files   | a home's load in 64 MiB and 64 MB, and a day's writes to flash (needs root)
-soak             | soak                 | ci-broker previous kafka | all features at once, under a seeded schedule of faults (needs root)
-tenants          | features.tenants     | release files          | the memory of idle tenants, and one tenant's delays beside a loud one
-topic-tree       | features.topic_tree  | release-broker patience | the dashboard's topic tree in Chromium: clicks, long tasks and heap under load
-wide             | wide                 | release files patience | every feature through each interface, at two sizes, beside mosquitto or a floor"
+access           | features/access.sh          | release                | the memory of idle clients with access rules; logins at Redis
+backlog          | backlog                     | release files patience | backlogs far larger than memory-max, each figure beside its goal
+bridges          | features.bridges            | release                | MQTT bridges: CPU time, a long distance, an outage, failover
+builds           | builds                      |                        | the CPU time of fresh builds: the small form against the whole broker
+cluster faults   | durability.cluster.faults   | release files          | tables, wills and clients through each fault (needs root)
+cluster figures  | clusters.figures            | release files          | delays across nodes, a new leader, nodes that join and restart
+cluster fleet    | clusters.fleet              | release-broker files patience | a million offline devices: memory, restarts, a command to all, an adoption
+cluster handover | durability.cluster.handover | release files          | sessions with full queues that move from node to node
+cluster history  | clusters.history            | release-broker files patience | memory and disk at rest, after many clients and topics have come and gone
+cluster keeping  | harness.faults.keeping      | release files          | messages lost, doubled or reordered by each fault (needs root)
+cluster overload | clusters.overload           | release files          | a paused node, a burst, a broadcast, a stalled disk
+cluster replicas | clusters.replicas           | release files          | the cost of copies, a slow or full follower, a new copy (needs root)
+cluster sizing   | clusters.sizing             | release files          | the cost of a client and a filter, and what ten million clients need
+cluster speed    | clusters.speed              | release files          | the cost of shards, a cluster and a store, for one binary or several
+cluster storm    | clusters.storm              | release files          | reconnect storms, restarts, slow links, upgrades (needs root)
+crash            | durability.crash.crash      | ci-broker              | kills the broker under load and counts acknowledged losses
+crates           | crates.sh                   |                        | the codec and the topic tables alone, with cargo bench
+delayed          | features.delayed            | release-broker patience | the memory of a million delayed messages, and how late they come on three nodes
+events           | features.events             | release files memory   | webhook rates, a storm with presence topics, the cost of a CONNECT
+hostile          | single.hostile              | release files          | hostile input and overload at full size, beside a probe
+instructions     | single.instructions         | release                | instructions per message of several builds or settings, by callgrind
+kafka            | features.kafka              | release kafka memory   | the Kafka bridge beside a bare producer
+login-storm      | features.login_storm        | release files          | fleets that log in at once, and a right login beside wrong ones
+one-core         | single/one-core.sh          | release                | CPU time, latency and memory of one shard, beside mosquitto and a relay
+quic             | single/quic.sh              | release                | CPU time per message and memory per connection, over QUIC and TLS
+sinks            | features.sinks              | release-broker patience | a sink's backlog beside a bare COPY, bad payloads, a long outage
+small            | single.small                | release-broker files   | a home's load in 64 MiB and 64 MB, and a day's writes to flash (needs root)
+soak             | durability.soak             | ci-broker previous kafka | all features at once, under a seeded schedule of faults (needs root)
+tenants          | features.tenants            | release files          | the memory of idle tenants, and one tenant's delays beside a loud one
+topic-tree       | features.topic_tree         | release-broker patience | the dashboard's topic tree in Chromium: clicks, long tasks and heap under load
+wide             | wide                        | release files patience | every feature through each interface, at two sizes, beside mosquitto or a floor"
 readonly BINARIES="CORQTT_BIN and CORQTT_BENCH name binaries to use instead of building them."
 
 provide() {
@@ -66,7 +66,7 @@ provide() {
       ;;
     # Each connection takes a descriptor, in the run and in the broker.
     files) ulimit -n "$(ulimit -Hn)" ;;
-    kafka) scripts/test/install.sh kafka "$(head -n 1 tests/kafka/versions)" ;;
+    kafka) scripts/test/install.sh kafka "$(head -n 1 tests/services/kafka/versions)" ;;
     memory) export CORQTT_STORAGE_WAY=memory ;;
     # A slow start or CONNACK is to be measured, so the harness waits longer than in a test.
     patience) export CORQTT_TEST_DEADLINE=${CORQTT_TEST_DEADLINE:-120} ;;

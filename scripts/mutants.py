@@ -28,14 +28,14 @@ TARGET = COPY.parent / "target"
 CARGO = (ROOT / "scripts/cargo-flags").read_text().split()
 # The large crates that mutants change, or that are built again after them. A small codegen unit is soon compiled anew.
 INCREMENTAL = ("cluster", "node", "settings", "shards", "simulation", "store")
-TABLE = ROOT / "tests/specification/statements.tsv"
+TABLE = ROOT / "tests/protocol/specification/statements.tsv"
 SEED, COUNT = 20261126, 20
 # covered since the twenty were drawn: with them others would have been
 LATER = {("5.0", "MQTT-3.1.3-8"), ("5.0", "MQTT-3.2.2-19"), ("5.0", "MQTT-3.14.2-3")}
 
 CODEC, SESSION = "shards/codec/src/", "shards/session/src/"
 INVALID = f"{CODEC}tests/codec.rs::invalid_bytes_are_refused_with_their_reason"
-FORBIDDEN = "tests/wire/test_forbidden.py"
+FORBIDDEN = "tests/protocol/wire/test_forbidden.py"
 
 # statement: (file, what stands there once, what takes its place, the test)
 MUTANTS = {
@@ -88,7 +88,7 @@ MUTANTS = {
         "shards/src/flows/net/close.rs",
         "not before CONNACK\n            && was_live",
         "not before CONNACK",
-        "tests/wire/test_connect.py::test_malformed_connect_is_closed_and_before_5_without_connack",
+        "tests/protocol/wire/test_connect.py::test_malformed_connect_is_closed_and_before_5_without_connack",
     ),
     "MQTT5-3.2.2-17": (
         SESSION + "inbound.rs",
@@ -100,13 +100,13 @@ MUTANTS = {
         SESSION + "outgoing.rs",
         "redeliveries do not use this encoding\n        dup: false,",
         "redeliveries do not use this encoding\n        dup: true,",
-        "tests/wire/test_delivery.py::test_dup_of_the_publisher_is_not_passed_on",
+        "tests/protocol/wire/test_delivery.py::test_dup_of_the_publisher_is_not_passed_on",
     ),
     "MQTT5-3.3.4-5": (
         "shards/src/flows/route/deliver.rs",
         "a copy of its own, with its own identifier\n        ids,",
         "a copy of its own, with its own identifier\n        ids: &ids[..0],",
-        "tests/behaviour/test_shared.py::test_copies_of_several_subscriptions_have_an_identifier_each",
+        "tests/protocol/behaviour/test_shared.py::test_copies_of_several_subscriptions_have_an_identifier_each",
     ),
     "MQTT5-3.4.2-1": (
         CODEC + "decode.rs",
@@ -118,7 +118,7 @@ MUTANTS = {
         "shards/src/flows/access/auth_exchange.rs",
         'Verdict::Deny(reason) => return self.violation(slot, reason, refused),',
         "Verdict::Deny(reason) => return log::debug!(reason:% = reason; \"{refused}\"),",
-        "tests/wire/test_auth.py::test_failed_reauthentication_ends_the_connection",
+        "tests/protocol/wire/test_auth.py::test_failed_reauthentication_ends_the_connection",
     ),
     "MQTT5-4.13.1-1": (
         "shards/src/flows/net/decode.rs",
@@ -136,7 +136,7 @@ MUTANTS = {
         SESSION + "inbound.rs",
         "        } else {\n            PUBACK\n        };",
         "        } else {\n            PUBCOMP\n        };",
-        "tests/wire/test_answers.py::test_publish_answers",
+        "tests/protocol/wire/test_answers.py::test_publish_answers",
     ),
     "MQTT5-4.4.0-2": (
         SESSION + "deliver/inflight.rs",

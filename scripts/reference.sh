@@ -17,4 +17,4 @@ if [ -z "${CORQTT_BIN:-}" ]; then
   cargo build "${flags[@]}" --quiet --bin corqtt --test tidy
 fi
 python_packages
-PYTHONPATH=tests PYTHONDONTWRITEBYTECODE=1 exec "$VENV/bin/python" -m docs.reference
+PYTHONPATH=tests PYTHONDONTWRITEBYTECODE=1 exec "$VENV/bin/python" -m operations.docs.reference

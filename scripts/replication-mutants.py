@@ -20,7 +20,7 @@ from mutants import NotJudged, broken, build, judge_all, run
 
 GROUP = "cluster/src/replication/"
 UNIT = GROUP + "tests.rs::"
-BROKERS = "tests/cluster/test_replicas.py::"
+BROKERS = "tests/durability/cluster/test_replicas.py::"
 
 # name: (file, what stands there once, what takes its place, the test)
 MUTANTS = {

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""Checks tests/specification/statements.tsv, the table of every normative statement of MQTT 3.1.1 and 5.0.
+"""Checks tests/protocol/specification/statements.tsv, the table of every normative statement of MQTT 3.1.1 and 5.0.
 
 Prints how many statements are covered (enforced and tested), excepted (a reason says why not) and uncovered, and
-fails if one is uncovered or if table and tree disagree; tests/specification/README.md has the rules.
+fails if one is uncovered or if table and tree disagree; tests/protocol/specification/README.md has the rules.
 
     scripts/statements.py [--allow-open]    with --allow-open, uncovered statements are only listed
 """
@@ -16,7 +16,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-TABLE = ROOT / "tests/specification/statements.tsv"
+TABLE = ROOT / "tests/protocol/specification/statements.tsv"
 COLUMNS = ["version", "id", "meaning", "enforced", "test", "reason"]
 
 # Section and its last number, or first-last where the numbers don't begin with 1. Appendix B of each document, with

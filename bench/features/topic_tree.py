@@ -22,11 +22,11 @@ from pathlib import Path
 import yaml
 from playwright.sync_api import CDPSession, Page, expect, sync_playwright
 
-from dashboard.tree import item, log_in, open_tree, operators, retain
 from harness import DEADLINE, V5
 from harness.broker import SpawnedBroker
 from harness.figure import Figure, Figures
 from harness.wire import opened, publish
+from operations.dashboard.tree import item, log_in, open_tree, operators, retain
 
 BATCHES_PER_SECOND = 100
 HEAP_SAMPLES = 10

@@ -29,8 +29,8 @@ from pathlib import Path
 from harness import Deadline
 from harness.broker import TARGET
 from harness.traffic.witness import witnessed
-from hostile.attacks import ATTACKS, MIB
-from hostile.stage import Attacker, Target, answers, settled, sockets
+from protocol.hostile.attacks import ATTACKS, MIB
+from protocol.hostile.stage import Attacker, Target, answers, settled, sockets
 
 BROKER_CPU, OTHERS_CPU = 0, 1
 RATE = 1000

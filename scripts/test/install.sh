@@ -100,7 +100,7 @@ install_mosquitto_2_1() {
 install_kafka() {
   local jars=$TARGET/test-kafka/$1
   if [ ! -d "$jars" ]; then
-    mvn --batch-mode --quiet --file tests/kafka/pom.xml -Dmaven.repo.local="$TARGET/test-kafka/maven" \
+    mvn --batch-mode --quiet --file tests/services/kafka/pom.xml -Dmaven.repo.local="$TARGET/test-kafka/maven" \
       -Dkafka.version="$1" -DoutputDirectory="$jars.new" \
       org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
     mv "$jars.new" "$jars"
@@ -120,7 +120,7 @@ install_keycloak() {
 
 # Argument: the folder of the applications' suite, as for the next two steps.
 install_java_clients() {
-  local source=tests/applications/clients
+  local source=tests/clients/applications/clients
   if ! cmp -s "$source/pom.xml" "$1/java/pom.xml"; then
     rm -rf "$1/java"
     mvn --batch-mode --quiet --file "$source/pom.xml" -Dmaven.repo.local="$1/maven" -DoutputDirectory="$1/java" \
@@ -131,12 +131,12 @@ install_java_clients() {
 }
 
 install_autopaho() {
-  go build -C tests/applications/clients/autopaho -buildvcs=false -o "$1/autopaho"
+  go build -C tests/clients/applications/clients/autopaho -buildvcs=false -o "$1/autopaho"
 }
 
 # pysparkplug needs paho-mqtt 1, so it cannot share the suites' environment.
 install_sparkplug() {
-  local list=tests/applications/clients/requirements.txt
+  local list=tests/clients/applications/clients/requirements.txt
   if ! cmp -s "$list" "$1/venv/requirements.txt"; then
     python3 -m venv --clear "$1/venv"
     "$1/venv/bin/pip" install -q --disable-pip-version-check -r "$list"

@@ -2,7 +2,7 @@
 """The passes that the full tier adds to CI's for the five protocol suites.
 
 With CI's passes, each pair of choices occurs that one suite can combine: suite, shards, driver, store and transport. The doubles
-count as a store, because they replace it. tests/docs/test_parts.py lists the choices, and names any pair that is missing.
+count as a store, because they replace it. tests/operations/docs/test_parts.py lists the choices, and names any missing pair.
 """
 
 from suites import Variant

@@ -59,7 +59,7 @@ def full_only(full: bool) -> list[str]:
 
 @stage
 def lint(full: bool) -> Iterator[Job]:
-    """tests/tidy.rs, formatting, linters, the specification table, the systemd unit; with --full, licences"""
+    """tests/tidy/main.rs, formatting, linters, the specification table, the systemd unit; with --full, licences"""
     for check in (
         Job("tidy", ["scripts/test/tidy.sh"], Load.CHECK, count=count_cargo),
         Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.CHECK, skip=machine.without_rustfmt()),
@@ -258,7 +258,7 @@ def cluster_pass(
     common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE, "without": without}
     # A start shows progress only with a twentieth of a core, which the other tests' clusters would not leave it.
     slow_start = "test_slow_start.py"
-    ignored = [f"--ignore=tests/cluster/{name}" for name in (slow_start, *too_long)]
+    ignored = [f"--ignore=tests/durability/cluster/{name}" for name in (slow_start, *too_long)]
     yield pytest("cluster", variant, arguments=ignored, quick=quick, **common)
     job = pytest("cluster", variant, arguments=["-o", f"python_files={slow_start}"], workers=2, **common)
     yield dataclasses.replace(job, name=f"{job.name}-slow-start")

@@ -12,7 +12,7 @@ from pathlib import Path
 import machine
 import tools
 from job import Counts, Job, Load, Package
-from paths import DIST_BINARY, MQTTJS, ROOT, TARGET, VENV
+from paths import DIST_BINARY, MQTTJS, ROOT, SUITES, TARGET, VENV
 
 DOUBLES_SEED = os.environ.get("CORQTT_DOUBLES_SEED") or str(random.randrange(1 << 15))
 
@@ -53,7 +53,7 @@ class Variant:
 
 
 def pytest(
-    folder: str,
+    suite: str,
     variant: Variant,
     *,
     needs: Sequence[Job | Package] = (),
@@ -63,17 +63,17 @@ def pytest(
     workers: int = 6,
     quick: str | None = None,
 ) -> Job:
-    """The tests in tests/FOLDER, except those with one of the markers in `without` (see tests/pytest.ini).
+    """The tests of a suite, except those with one of the markers in `without` (see tests/pytest.ini).
 
     `quick` selects those of the quick tier, as pytest's -k does; "" is all. They must need nothing of `needs`.
     """
-    command = [VENV / "bin/pytest", "-c", "tests/pytest.ini", "--rootdir", "tests", f"tests/{folder}", *arguments]
+    command = [VENV / "bin/pytest", "-c", "tests/pytest.ini", "--rootdir", "tests", SUITES[suite], *arguments]
     command += ["-q", "-n", str(workers), "--dist", "worksteal", "-r", "fEs", "--tb", "short", "--durations", "10"]
     if without:
         command += ["-m", " and ".join(f"not {marker}" for marker in without)]
     skip = machine.without_io_uring() if variant.driver == "glommio" else None
     needs = [variant.binary, tools.PYTHON, *needs]
-    job = Job(f"{folder}-{variant}", command, load, needs, variant.env, count=count_pytest, skip=skip)
+    job = Job(f"{suite}-{variant}", command, load, needs, variant.env, count=count_pytest, skip=skip)
     if quick is None:
         return job
     # Without root, the usual memlock limit is too low for 32 shards on glommio. With "auto" such a broker takes epoll.
@@ -85,7 +85,7 @@ def pytest(
     selection = ["-o", f"python_files={quick}"] if is_one_file else ["-k", quick]
     return dataclasses.replace(
         job,
-        quick=Job(f"{folder}-quick", [*command, *selection], load, quick_needs, env, count=count_pytest),
+        quick=Job(f"{suite}-quick", [*command, *selection], load, quick_needs, env, count=count_pytest),
         rest=dataclasses.replace(job, command=[*command, "-k", f"not ({quick})"]) if quick else None,
     )
 
@@ -99,7 +99,7 @@ def mqtt_js(variant: Variant) -> Job:
 def paho_go(variant: Variant) -> Job:
     command = ["go", "test", "-count=1", "-v", "./..."]
     needs = [variant.binary, tools.GO_MODULES]
-    return Job(f"go-{variant}", command, needs=needs, env=variant.env, cwd=ROOT / "tests/pahogo", count=count_go)
+    return Job(f"go-{variant}", command, needs=needs, env=variant.env, cwd=ROOT / "tests/clients/pahogo", count=count_go)
 
 
 def simulate(name: str, seeds: int, *flags: str) -> Job:

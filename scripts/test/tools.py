@@ -119,9 +119,9 @@ FUZZERS = Job(
 
 PYTHON = Job("python-packages", [INSTALL, "python"], Load.SETUP)
 QUICK_PYTHON = Job("python-packages-quick", PYTHON.command, Load.SETUP, PYTHON.needs, {"PYTHON_LIST": "requirements-quick.txt"})
-NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
+NODE = Job("npm-packages", [INSTALL, "npm", "tests/clients/mqttjs", MQTTJS], Load.SETUP)
 NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
-GO_FOLDERS = ("bench/paho", "tests/pahogo", "tests/applications/clients/autopaho")
+GO_FOLDERS = ("bench/paho", "tests/clients/pahogo", "tests/clients/applications/clients/autopaho")
 # Not left to the linter: at its low priority, a download can miss Go's deadline for a TLS handshake.
 GO_MODULES = Job("go-modules", [INSTALL, "go_modules", *GO_FOLDERS], Load.SETUP)
 MYSQL_8 = Job("mysql", [INSTALL, "mysql", MYSQL], Load.SETUP, optional="MySQL 8 comes from conda-forge and needs micromamba")
@@ -138,7 +138,7 @@ HELM_AND_COMPOSE = Job(
     Load.SETUP,
     optional="Helm and Docker Compose come from conda-forge and need micromamba",
 )
-HOSTS_ROOT = Job("hosts-root", ["tests/hosts/root.sh", HOSTS / "root"], Load.SETUP, [DEBOOTSTRAP, EATMYDATA])
+HOSTS_ROOT = Job("hosts-root", ["tests/releases/hosts/root.sh", HOSTS / "root"], Load.SETUP, [DEBOOTSTRAP, EATMYDATA])
 KUBERNETES = Job("kubernetes", [INSTALL, "kubernetes", HOSTS], Load.SETUP)
 CARGO_DENY = Job("cargo-deny", [INSTALL, "cargo_deny"], Load.SETUP, optional="the licence check needs micromamba or cargo-deny")
 CARGO_DEB = Job("cargo-deb", [INSTALL, "cargo_deb"], Load.COMPILER)
@@ -147,10 +147,10 @@ PACKAGES = Job("build-packages", ["scripts/package.sh"], Load.COMPILER, [CARGO_D
 # By version, the newest first.
 KAFKA_JARS = {
     version: Job(f"kafka-jars-{version}", [INSTALL, "kafka", version], Load.SETUP, [JDK, MAVEN])
-    for version in (ROOT / "tests/kafka/versions").read_text().split()
+    for version in (ROOT / "tests/services/kafka/versions").read_text().split()
 }
 APPLICATION_CLIENTS = [
-    Job("applications-npm", [INSTALL, "npm", "tests/applications/clients", APPLICATIONS / "node"], Load.SETUP),
+    Job("applications-npm", [INSTALL, "npm", "tests/clients/applications/clients", APPLICATIONS / "node"], Load.SETUP),
     Job("applications-java", [INSTALL, "java_clients", APPLICATIONS], Load.SETUP, [JDK, MAVEN]),
     Job("applications-autopaho", [INSTALL, "autopaho", APPLICATIONS], Load.SETUP),
     Job("applications-sparkplug", [INSTALL, "sparkplug", APPLICATIONS], Load.SETUP),

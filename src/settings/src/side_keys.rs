@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Describes the keys of the files that settings name, for `configs/SETTINGS.md`.
 //!
-//! The crates `auth` and `events` read those files. `tests/docs/test_reference.py` compares these keys with the ones that they know.
+//! The crates `auth` and `events` read those files. `tests/operations/docs/test_reference.py` compares these keys with the ones that they know.
 
 /// The keys, which share a row if they share its text; the default; the meaning.
 pub(super) type SideKey = (&'static [&'static str], &'static str, &'static str);

@@ -8,7 +8,7 @@ A ```sh block has only commands, and their output is not compared. In both, each
 
     EVENTS = Examples("events.md")
     EVENTS.cannot_run("docker run", "the tests have no Docker daemon")
-    EVENTS.run_by("Upgrade", "upgrade/test_rolling.py::test_nodes_are_upgraded")
+    EVENTS.run_by("Upgrade", "releases/upgrade/test_rolling.py::test_nodes_are_upgraded")
 
     @EVENTS.runs("Sparkplug", "Access rules")
     def test_a_late_host_gets_the_certificates(checkout):
@@ -96,7 +96,7 @@ class Examples:
         EXCUSED.update(self._places(key))
 
     def run_by(self, key, test):
-        """`test` is FOLDER/FILE.py::NAME, below tests/."""
+        """`test` is GROUP/SUITE/FILE.py::NAME, below tests/."""
         file, name = test.split("::")
         assert f"def {name}(" in (ROOT / "tests" / file).read_text(), f"there is no {test}"
         self.cannot_run(key, f"{test} runs it")

@@ -47,7 +47,7 @@ case $1 in
 esac
 [ "$1" = start ] || [ "$1" = restart ] || exit 0
 : >/var/lib/service.log
-# tests/cluster and tests/deploy test the delay, which would add seconds to each restart here
+# tests/durability/cluster and tests/releases/deploy test the delay, which would add seconds to each restart here
 if [ -e /etc/corqtt/cluster.yml ] && corqtt --help | grep -q drain-delay; then export CORQTT_DRAIN_DELAY=0; fi
 setsid unshare --mount sh -ec '
   mount -o remount,bind,ro /etc

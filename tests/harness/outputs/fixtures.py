@@ -46,4 +46,6 @@ def new_output(request, stack, tmp_path):
 @pytest.fixture
 def new_site(stack, tmp_path):
     """Starts a site: new_site(SIZE, *OUTPUTS, blocks=SETTINGS)."""
-    return lambda *arguments, directory=tmp_path, **options: stack.enter_context(OutputSite(directory / "site", *arguments, **options))
+    return lambda *arguments, directory=tmp_path, **options: stack.enter_context(
+        OutputSite(directory / "site", *arguments, **options)
+    )

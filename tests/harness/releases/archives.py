@@ -16,7 +16,7 @@ from harness.cluster import Cluster
 from harness.faults.keeping import READY_SECONDS
 from harness.servers.redis import Redis
 
-FIXTURES = ROOT / "tests/compatibility"
+FIXTURES = ROOT / "tests/releases/compatibility"
 RELEASES = sorted(path.parent for path in FIXTURES.glob("*/interface.txt"))
 # The last release that wrote store format 3.
 FORMAT_3 = FIXTURES / "4c87aa7"

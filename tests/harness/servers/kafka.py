@@ -14,7 +14,7 @@ from harness.certificates import authority
 from harness.ports import free_ports
 from harness.transport import LOOPBACK
 
-VERSION = os.environ.get("CORQTT_TEST_KAFKA") or (ROOT / "tests/kafka/versions").read_text().split()[0]
+VERSION = os.environ.get("CORQTT_TEST_KAFKA") or (ROOT / "tests/services/kafka/versions").read_text().split()[0]
 JARS = TARGET / "test-kafka" / VERSION
 CLUSTER_ID = "Y29ycXR0LXRlc3RzLWthZg"
 USERNAME, PASSWORD = "bridge", "a-secret"
