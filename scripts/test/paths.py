@@ -7,7 +7,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
 # By name, the folder of each suite. tests/README.md has the groups.
-SUITES = {folder.name: folder.relative_to(ROOT) for folder in ROOT.glob("tests/*/*/") if folder.parent.name != "harness"}
+SUITES = {each.name: each.relative_to(ROOT) for each in ROOT.glob("tests/[a-z]*/[a-z]*/") if each.parent.name != "harness"}
 # One log per job. This folder and TEMPORARY are emptied when a run starts.
 RESULTS = TARGET / "test-results"
 TEMPORARY = TARGET / "test-tmp"

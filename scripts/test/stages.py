@@ -59,11 +59,12 @@ def full_only(full: bool) -> list[str]:
 
 @stage
 def lint(full: bool) -> Iterator[Job]:
-    """tests/tidy/main.rs, formatting, linters, the specification table, the systemd unit; with --full, licences"""
+    """tests/tidy, formatting, linters, imports between suites, the specification table, the systemd unit; with --full, licences"""
     for check in (
         Job("tidy", ["scripts/test/tidy.sh"], Load.CHECK, count=count_cargo),
         Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.CHECK, skip=machine.without_rustfmt()),
         Job("lint-python", ["scripts/lint/lint.sh", "python"], Load.CHECK, [tools.QUICK_PYTHON], skip=machine.without_git()),
+        Job("layout", ["python3", "scripts/test/layout.py"], Load.CHECK),
         Job("statements", ["scripts/statements.py"], Load.CHECK),
         *(Job(f"{script}-check", [f"scripts/{script}.py", "--check"], Load.CHECK) for script in MUTANTS),
     ):
