@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the tests and installs what they need.
 
-Without arguments it runs the quick tier, which needs Rust, a C compiler and Python, and no root.
+Without arguments it runs the quick tier, which needs Rust, a C compiler and Python, and no root. It tests the broker of
+`cargo build --release`, or with QUICK_PROFILE=ci that of the other tiers.
 
 The other tiers also need Go, Node and git. They install missing Debian packages with apt-get, which needs root or sudo
 without a password. Everything else goes into the target folder (CARGO_TARGET_DIR), including one log per job in
@@ -92,7 +93,8 @@ def prepare(tier: Tier) -> None:
 
 def main() -> int:
     arguments = parse_arguments()
-    done = [tools.BROKER.name, tools.QUICK_BUILD.name, tools.PACKAGES.name] if arguments.no_build else []
+    builds = (tools.BROKER, tools.QUICK_BROKER, tools.PACKAGES)
+    done = [job.name for job in builds] if arguments.no_build else []
     steps = plan(arguments.stages, arguments.tier, arguments.part, done)
     if not steps:
         print("These stages have no job in this part; --help lists the parts.", file=sys.stderr)

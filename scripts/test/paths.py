@@ -29,6 +29,6 @@ DIST_BINARY = TARGET / "dist/corqtt"
 # The commit of the latest release, and the broker that is built from it.
 LATEST_RELEASE = (ROOT / "scripts/latest-release").read_text().strip()
 PREVIOUS_BINARY = TARGET / "test-previous" / LATEST_RELEASE / "corqtt"
-# A release from which a cluster is upgraded all at once: 0.5.0.
-OLDER_RELEASE = "a91f4b9c"
+# A release from which a cluster is upgraded all at once: 0.6.0.
+OLDER_RELEASE = "ec5a4bff"
 OLDER_BINARY = TARGET / "test-previous" / OLDER_RELEASE / "corqtt"

@@ -18,7 +18,7 @@ from job import Job, Load, Package
 from passes import FULL_PASSES
 from paths import ARM64_BINARY, DEPLOY_TOOLS, HOSTS, MOSQUITTO_2_1, MYSQL, OLDER_BINARY, PREVIOUS_BINARY, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, replay, simulate
-from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
+from tools import CARGO_FLAGS, QUICK_UNIT_FLAGS, REST_CARGO_FLAGS
 
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
@@ -60,8 +60,8 @@ def full_only(full: bool) -> list[str]:
 @stage
 def lint(full: bool) -> Iterator[Job]:
     """tests/tidy, formatting, linters, imports between suites, the specification table, the systemd unit; with --full, licences"""
+    yield Job("tidy", ["scripts/test/tidy.sh"], Load.CHECK, count=count_cargo)
     for check in (
-        Job("tidy", ["scripts/test/tidy.sh"], Load.CHECK, count=count_cargo),
         Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.CHECK, skip=machine.without_rustfmt()),
         Job("lint-python", ["scripts/lint/lint.sh", "python"], Load.CHECK, [tools.QUICK_PYTHON], skip=machine.without_git()),
         Job("layout", ["python3", "scripts/test/layout.py"], Load.CHECK),
@@ -104,7 +104,7 @@ def unit(_full: bool) -> Iterator[Job]:
 
     yield dataclasses.replace(
         run("unit", CARGO_FLAGS, tools.UNIT_TESTS, tools.REDIS),
-        quick=run("unit-quick", [*QUICK_CARGO_FLAGS, "--lib", "--test=shards"], tools.QUICK_BUILD),
+        quick=run("unit-quick", QUICK_UNIT_FLAGS, tools.QUICK_UNIT_TESTS),
         rest=run("unit", REST_CARGO_FLAGS, tools.UNIT_TESTS, tools.REDIS),
     )
 

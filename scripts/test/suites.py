@@ -12,7 +12,7 @@ from pathlib import Path
 import machine
 import tools
 from job import Counts, Job, Load, Package
-from paths import DIST_BINARY, MQTTJS, ROOT, SUITES, TARGET, VENV
+from paths import MQTTJS, ROOT, SUITES, TARGET, VENV
 
 DOUBLES_SEED = os.environ.get("CORQTT_DOUBLES_SEED") or str(random.randrange(1 << 15))
 
@@ -25,7 +25,7 @@ class Variant:
     driver: str = "auto"
     store: str = "memory"
     transport: str = "tcp"
-    # "ci", "dist", or "doubles": the ci build whose auth, store and routes answer late and out of order.
+    # "ci", "release", "dist", or "doubles": the ci build whose auth, store and routes answer late and out of order.
     build: str = "ci"
 
     def __str__(self) -> str:
@@ -39,7 +39,7 @@ class Variant:
     @property
     def env(self) -> dict[str, str | Path]:
         env: dict[str, str | Path] = {
-            "CORQTT_BIN": DIST_BINARY if self.build == "dist" else TARGET / "ci/corqtt",
+            "CORQTT_BIN": TARGET / self.build / "corqtt",
             "CORQTT_DOUBLES_BIN": TARGET / "ci/corqtt-doubles",
             "CORQTT_STORAGE_WAY": self.store,
             "CORQTT_TEST_SHARDS": str(self.shards),
@@ -65,7 +65,7 @@ def pytest(
 ) -> Job:
     """The tests of a suite, except those with one of the markers in `without` (see tests/pytest.ini).
 
-    `quick` selects those of the quick tier, as pytest's -k does; "" is all. They must need nothing of `needs`.
+    `quick` selects those of the quick tier, as pytest's -k does; "" is all. They must need nothing of `needs`, and no doubles.
     """
     command = [VENV / "bin/pytest", "-c", "tests/pytest.ini", "--rootdir", "tests", SUITES[suite], *arguments]
     command += ["-q", "-n", str(workers), "--dist", "worksteal", "-r", "fEs", "--tb", "short", "--durations", "10"]
@@ -78,8 +78,8 @@ def pytest(
         return job
     # Without root, the usual memlock limit is too low for 32 shards on glommio. With "auto" such a broker takes epoll.
     may_fall_back = variant.driver == "glommio" and (skip or machine.without_root())
-    env = (dataclasses.replace(variant, driver="auto") if may_fall_back else variant).env
-    quick_needs = [tools.QUICK_BUILD, tools.QUICK_PYTHON]
+    env = dataclasses.replace(variant, driver="auto" if may_fall_back else variant.driver, build=tools.QUICK_PROFILE).env
+    quick_needs = [tools.QUICK_BROKER, tools.QUICK_PYTHON]
     # pytest imports a file even if -k selects none of its tests, and the quick tier has only some of the Python packages.
     is_one_file = quick.endswith(".py") and " " not in quick
     selection = ["-o", f"python_files={quick}"] if is_one_file else ["-k", quick]

@@ -3,6 +3,7 @@
 
 import os
 import shutil
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -25,14 +26,21 @@ from paths import (
 INSTALL = ROOT / "scripts/test/install.sh"
 # Every cargo command takes the same flags, so that all share one build of the dependencies.
 CARGO_FLAGS = (ROOT / "scripts/cargo-flags").read_text().split()
-# The crates of the message path, whose unit tests are in the quick tier.
-QUICK_CRATES = [f"corqtt-{name}" for name in ("codec", "transport", "session", "topics", "port", "shards")]
-# Cargo unites the features of the packages that it is given. Both selections must get those of the whole workspace, so that
+# The profile of the broker that the quick tier drives. A newcomer has built `release` already. CI chooses `ci`, which the rest of
+# its tier needs anyway.
+QUICK_PROFILE = os.environ.get("QUICK_PROFILE") or "release"
+if QUICK_PROFILE not in ("release", "ci"):
+    sys.exit(f"QUICK_PROFILE is {QUICK_PROFILE!r}; set it to release or ci")
+# The small crates of the message path, whose unit tests are in the quick tier.
+QUICK_CRATES = [f"corqtt-{name}" for name in ("codec", "transport", "session", "topics", "port")]
+SMALL_CRATES_FLAGS = [*(flag for flag in CARGO_FLAGS if flag != "--workspace"), *(f"--package={name}" for name in QUICK_CRATES)]
+# Cargo unites the features of the packages that it is given. CI's two selections must get those of the whole workspace, so that
 # they share its build; one_build.py checks that.
 QUICK_CARGO_FLAGS = [
-    *(flag for flag in CARGO_FLAGS if flag != "--workspace"),
-    *(f"--package={name}" for name in (*QUICK_CRATES, "corqtt", "corqtt-bench")),
+    *SMALL_CRATES_FLAGS,
+    *(f"--package={name}" for name in ("corqtt", "corqtt-bench")),
     "--features=corqtt-cluster/doubles,corqtt-metrics/doubles,corqtt-store/doubles,tokio/test-util",
+    "--features=corqtt-shards/doubles",
 ]
 REST_CARGO_FLAGS = [
     *CARGO_FLAGS,
@@ -96,13 +104,16 @@ UNIT_TESTS = Job("build-unit-tests", ["cargo", "test", *CARGO_FLAGS, "--no-run"]
 BROKER_AND_UNIT_TESTS = Job(
     BROKER.name, ["cargo", "build", *CARGO_FLAGS, "--bins", "--examples", "--tests"], Load.SETUP, env=RUSTC_WRAPPER
 )
-# With a test of the package corqtt, cargo also builds the broker.
-QUICK_BUILD = Job(
-    "build-quick",
-    ["cargo", "test", *QUICK_CARGO_FLAGS, "--no-run", "--lib", "--test=shards", "--test=tidy"],
-    Load.SETUP,
-    env=RUSTC_WRAPPER,
-)
+if QUICK_PROFILE == "ci":
+    QUICK_UNIT_FLAGS = [*QUICK_CARGO_FLAGS, "--lib"]
+    # With a test of the package corqtt, cargo also builds the broker.
+    QUICK_BROKER = QUICK_UNIT_TESTS = Job(
+        "build-quick", ["cargo", "test", *QUICK_UNIT_FLAGS, "--test=tidy", "--no-run"], Load.SETUP, env=RUSTC_WRAPPER
+    )
+else:
+    QUICK_UNIT_FLAGS = [*SMALL_CRATES_FLAGS, "--lib"]
+    QUICK_BROKER = Job("build-release", ["cargo", "build", "--release", "--locked"], Load.SETUP)
+    QUICK_UNIT_TESTS = Job("build-small-crates", ["cargo", "test", *QUICK_UNIT_FLAGS, "--no-run"], Load.SETUP)
 PREVIOUS = Job("build-previous", [INSTALL, "previous", LATEST_RELEASE, PREVIOUS_BINARY], Load.COMPILER)
 OLDER = Job("build-older", [INSTALL, "previous", paths.OLDER_RELEASE, paths.OLDER_BINARY], Load.COMPILER)
 CROSS_COMPILER = [

@@ -6,6 +6,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[3]
 TRANSPORTS = ("tcp", "tls", "mtls", "ws", "wss", "unix", "proxy1", "proxy2")
 STORES = ("memory", "doubles", "redb", "fjall")
@@ -36,9 +38,11 @@ def test_each_job_of_the_full_tier_is_in_one_part():
     assert [part for part in parts if f"`{part}`" not in manual] == []
 
 
-def test_the_quick_tier_installs_only_python_packages():
+@pytest.mark.parametrize(("profile", "builds"), [("", ["build-release", "build-small-crates"]), ("ci", ["build-quick"])])
+def test_the_quick_tier_builds_one_broker_and_installs_only_python_packages(profile, builds, monkeypatch):
+    monkeypatch.setenv("QUICK_PROFILE", profile)
     set_up = [line.split()[-1] for line in run("--list").stdout.splitlines() if line.startswith("set-up")]
-    assert sorted(set_up) == ["build-quick", "python-packages-quick"]
+    assert sorted(set_up) == [*builds, "python-packages-quick"]
 
 
 def test_the_rest_has_each_job_of_ci_that_is_not_quick_as_a_whole():
@@ -48,9 +52,9 @@ def test_the_rest_has_each_job_of_ci_that_is_not_quick_as_a_whole():
 
 
 def test_the_quick_tier_and_cis_begin_with_the_cheap_checks():
-    for tier in ("--quick", "--ci"):
-        first = [line.split()[-1] for line in run("--list", tier).stdout.splitlines()[:3]]
-        assert first == ["tidy", "rustfmt", "lint-python"]
+    for tier, checks in (("--quick", ["rustfmt", "lint-python"]), ("--ci", ["tidy", "rustfmt", "lint-python"])):
+        first = [line.split()[-1] for line in run("--list", tier).stdout.splitlines()[: len(checks)]]
+        assert first == checks
 
 
 def test_each_pair_of_choices_occurs_in_the_protocol_suites():
