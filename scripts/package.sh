@@ -55,10 +55,7 @@ commit=$(git rev-parse --short=12 HEAD) || fail "packages are named after a comm
 [ -z "$(git status --porcelain --untracked-files=no)" ] || commit+=-dirty
 
 if [ -z "$binary" ]; then
-  # Folding identical functions saves 0.4 MB. That needs lld, with which Rust links only on x86-64.
-  folding=()
-  [ "$machine" != x86_64 ] || folding=('-Clink-arg=-Wl,--icf=all')
-  CORQTT_BUILD_COMMIT=$commit cargo rustc --locked --profile dist --package corqtt --bin corqtt "${for_target[@]}" -- "${folding[@]}"
+  CORQTT_BUILD_COMMIT=$commit cargo build --locked --profile dist --package corqtt --bin corqtt "${for_target[@]}"
   binary=$target/$triple/dist/corqtt
 fi
 read -r program release built_from < <("${run[@]}" "$binary" --version) || true

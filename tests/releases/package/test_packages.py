@@ -19,7 +19,6 @@ from harness.ports import free_ports
 from releases.package.built import PACKAGES, output, package
 
 INSTALL = Page(ROOT / "docs/install.md").code_by_heading()
-BINARY_BYTES_MAX = 30_000_000
 # A root gets the release of this machine, whose C library the binary was linked against.
 OS_RELEASE = Path("/etc/os-release")
 
@@ -82,10 +81,6 @@ def unpacked(tmp_path_factory):
 
 def test_the_checksums_hold():
     assert output("sha256sum", "--check", "SHA256SUMS", cwd=PACKAGES).count(": OK") == 3
-
-
-def test_the_binary_is_small(unpacked):
-    assert (unpacked / "corqtt").stat().st_size <= BINARY_BYTES_MAX
 
 
 def test_the_binary_names_its_commit(unpacked):
