@@ -21,7 +21,7 @@ GATE: dict[str, list[Job]] = {
     "stores": [pytest("stores", DIST, needs=[tools.REDIS], without=DOUBLES)],
     "cluster": list(stages.cluster_pass(DIST, without=["full", *DOUBLES])),
     "compatibility": [
-        pytest("compatibility", DIST, needs=[tools.REDIS, tools.POSTGRESQL], load=Load.EXCLUSIVE, without=DOUBLES, workers=3)
+        pytest("compatibility", DIST, needs=stages.COMPATIBILITY_NEEDS, load=Load.EXCLUSIVE, without=DOUBLES, workers=3)
     ],
     "upgrade": [stages.rolling_upgrade(DIST)],
     "package": [stages.package_tests()],

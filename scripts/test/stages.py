@@ -39,6 +39,7 @@ FOUND_WITH_COPIES = (524, 697, 1118, 1157, 1178, 1543, 2212, 2920)
 NAMESPACES = (tools.IPROUTE, tools.NFTABLES)
 KAFKA_NEEDS = (next(iter(tools.KAFKA_JARS.values())), tools.KCAT)
 SOAK_NEEDS = (tools.MOSQUITTO, tools.POSTGRESQL, tools.FAKETIME, *NAMESPACES)
+COMPATIBILITY_NEEDS = (tools.REDIS, tools.POSTGRESQL, *KAFKA_NEEDS)
 OUTPUT_NEEDS = (tools.MOSQUITTO, tools.POSTGRESQL, *KAFKA_NEEDS)
 
 
@@ -315,8 +316,7 @@ def library(full: bool) -> Iterator[Job]:
 @stage
 def compatibility(full: bool) -> Iterator[Job]:
     """stores, raft folders, flags, HTTP answers and metrics of earlier releases"""
-    needs = [tools.REDIS, tools.POSTGRESQL]
-    yield pytest("compatibility", Variant(), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
+    yield pytest("compatibility", Variant(), needs=COMPATIBILITY_NEEDS, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 
 
 @stage

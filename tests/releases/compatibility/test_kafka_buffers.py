@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The records that a release has left in its buffer reach Kafka."""
+"""The records that a release has left in its buffer, or among its dead letters, reach Kafka."""
 
 import base64
 import collections
@@ -11,7 +11,7 @@ from harness import unique
 from harness.releases.archives import BEFORE_0_3, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, each_release, unpack
 from harness.servers.kafka import Kafka
 from harness.waiting import await_fact
-from releases.compatibility import handed_over, services
+from releases.compatibility import handed_over, kafka_letters, services
 
 
 @pytest.fixture(scope="session")
@@ -82,3 +82,9 @@ def test_a_releases_cluster_sends_its_records_and_those_of_a_node_that_has_left(
             count = len(wanted) * len(handed_over.PAYLOADS)
             await_fact(lambda name=name, count=count: sum(map(len, stories(name).values())) >= count, "Kafka has the records")
             assert stories(name) == wanted
+
+
+@pytest.mark.full
+@each_release(kafka_letters.ARCHIVE)
+def test_a_releases_dead_letters_are_resent(release, kafka, tmp_path):
+    kafka_letters.verify_resent(unpack(release / kafka_letters.ARCHIVE, tmp_path / "letters"), kafka)
