@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the tests of the bridge share: its file, its login, numbered messages, and a way to Kafka that opens later."""
+"""What the tests of the Kafka bridge share: its file, its login, numbered messages, and a gate before Kafka."""
 
 import base64
 import contextlib

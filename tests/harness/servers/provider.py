@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An identity provider that publishes its keys, and can do so badly. test_keycloak.py has a real one."""
+"""An identity provider that publishes its keys, and can do so badly. The suite auth also has Keycloak."""
 
 import json
 import time

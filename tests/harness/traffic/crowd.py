@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The clients of `crash.clients` in a cluster: they connect again by themselves, some at other nodes, and note when and where
+"""The clients of `clients.py` in a cluster: they connect again by themselves, some at other nodes, and note when and where
 each thing happened."""
 
 import collections
