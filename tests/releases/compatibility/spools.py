@@ -78,6 +78,8 @@ def write(folder: Path) -> None:
         tried = until(lambda: first_attempts(receiver), lambda found: names <= found.keys(), "each client's event was tried")
         del tried["None/good"]
         (folder / TRIED).write_text(json.dumps({"events": tried, "letters": listed(broker)}))
+        # A kill could leave a waiting client's events in the log as well as in its list.
+        broker.stop()
 
 
 def verify(folder: Path) -> None:
