@@ -14,8 +14,6 @@ const BACKLOGS: &[Column] = &[
     ("MESSAGES", "/count", plain),
     ("SIZE", "/bytes", bytes),
     ("AS OF", "/at", plain),
-    ("LOST", "/lost", plain),
-    ("CAUSE", "/cause", plain),
 ];
 
 pub(super) fn list(ctl: &Context) -> Result<()> {
