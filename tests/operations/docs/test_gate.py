@@ -25,9 +25,8 @@ class Repository:
     def __init__(self, folder):
         self.folder = folder
         shutil.copytree(ROOT / "scripts", folder / "scripts")
-        for name in (".gitignore", "tests/services/kafka/versions"):
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(ROOT / name, folder / name)
+        shutil.copy(ROOT / ".gitignore", folder)
+        (folder / "tests").symlink_to(ROOT / "tests")
         self.git("init")
         self.build(self.commit())
 

@@ -47,7 +47,7 @@ RUN_BY = {
     "systemctl status corqtt": "releases/hosts/test_package.py",
     "helm rollback": "releases/hosts/test_chart.py",
     "kubectl scale": "releases/hosts/test_chart.py",
-    "kill -9": "crash",
+    "kill -9": "durability/crash",
 }
 DECLARED = {*WITHOUT_A_BROKER, *ON_A_STOPPED_STORE, *ON_A_CLUSTER, TRACE, *TRIALS, *RUN_BY}
 
