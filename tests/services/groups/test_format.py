@@ -35,8 +35,8 @@ def test_the_jobs_of_format_2_keep_their_order_their_attempts_and_their_letters(
     """On `jobs/job`, job 0 is a dead letter, job 1 has failed three times, and the rest are wrapped in their home. The jobs on
     `moves/job` are in intent records, on their way to the segment that their labels name."""
     dump = lzma.decompress(Path(__file__).with_name("jobs-format-2.xz").read_bytes())
-    (tmp_path / "site").mkdir()
-    corqtt("store", "load", "-", *store_flags("fjall", tmp_path / "site/store"), stdin=dump)
+    (tmp_path / "site/0").mkdir(parents=True)
+    corqtt("store", "load", "-", *store_flags("fjall", tmp_path / "site/0/store"), stdin=dump)
     site = start({"strategy": "sticky", "declared": [WORKERS, {"group": "workers", "filter": "moves/#"}]})
     moves = closing(Crew(site.nodes, root="moves"))
     moves.hire()
