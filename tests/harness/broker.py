@@ -92,7 +92,8 @@ class SpawnedBroker(Broker):
     `conf` is YAML. Its listeners are those of `listeners`, a list of (transport, block of `mqtt.listeners`), or one of
     the transport that the suite runs over, and then those of `flags`, from the flag's name to its address. `arguments`
     follow the binary's name, `prefix` are the words of a command that runs it. `http` is where HTTP listens; `env` is
-    added to the environment. `program` is another binary than the one under test.
+    added to the environment. `program` is another binary than the one under test. With `start_seconds=None` the
+    constructor does not wait, for a broker that is not meant to come up.
     """
 
     def __init__(
@@ -143,6 +144,8 @@ class SpawnedBroker(Broker):
         )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
+        if start_seconds is None:
+            return
         try:
             self._await_start(start_seconds)
         except BaseException as error:

@@ -19,9 +19,8 @@ def test_a_node_is_refused_with_the_advice_and_can_go_back(older, tmp_path):
     with running(tmp_path, program=older) as cluster:
         name = sleeper(cluster.nodes[2], "t")
         cluster.nodes[2].stop()
-        # so that it is up without its cluster
-        cluster.cluster["minority-start"] = True
-        cluster.nodes[2] = cluster.spawn(2, program=None)
+        cluster.nodes[2] = cluster.spawn(2, program=None, start_seconds=None)
+        cluster.nodes[2].await_line("attached listener", "protocol=http")
         assert [logs(node, ADVICE) for node in cluster.nodes] == [True] * 3
         assert [node.metric(LEVEL) for node in cluster.nodes[:2]] == [level_of(older)] * 2
         assert not is_ready(cluster.nodes[2], "?copies=complete")
