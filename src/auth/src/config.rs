@@ -245,7 +245,7 @@ impl SourceFile {
         document: Arc<Document>,
         overrides: &Entries,
     ) -> Result<Self, String> {
-        let parsed = document.parsed().clone();
+        let parsed = document.take_parsed().map_err(|error| one_line(&error))?;
         let file = Self::of_parsed(settings, conf_dir, parsed, document.text(), overrides)?;
         Ok(Self {
             document: Some(document),

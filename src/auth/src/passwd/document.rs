@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use anyhow::{Context, ensure};
-use corqtt_settings::AuthWay;
+use corqtt_port::locks::lock;
 use corqtt_settings::side_file::{self, Block, Field, Parsed};
+use corqtt_settings::{AuthWay, SettingsError};
 use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -110,7 +111,8 @@ pub(crate) fn read_tenant(user: &mut Block<'_>) -> Option<String> {
 pub(crate) struct Document {
     name: String,
     text: Arc<String>,
-    parsed: Arc<Parsed>,
+    /// Until its first use, because the tree is several times as large as the text.
+    parsed: Arc<Mutex<Option<Parsed>>>,
     contents: Arc<Contents>,
     /// The checksum of the users, once it was needed.
     pub(super) checksum: OnceLock<String>,
@@ -190,7 +192,7 @@ impl Document {
         Ok(Self {
             name: name.to_owned(),
             text,
-            parsed: Arc::new(parsed),
+            parsed: Arc::new(Mutex::new(Some(parsed))),
             contents: Arc::new(contents),
             checksum: OnceLock::new(),
         })
@@ -200,8 +202,10 @@ impl Document {
         &self.text
     }
 
-    pub(crate) fn parsed(&self) -> &Parsed {
-        &self.parsed
+    /// Each call but the first parses the text again.
+    pub(crate) fn take_parsed(&self) -> Result<Parsed, SettingsError> {
+        let kept = lock(&self.parsed).take();
+        kept.map_or_else(|| Parsed::new(&self.name, &self.text), Ok)
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = (String, Option<User>)> {
