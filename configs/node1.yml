@@ -2,7 +2,7 @@
 # Node 1 of a cluster of three on one machine:
 #   corqtt --conf=configs/node1.yml
 # On machines of their own all can have the same ports; then set bind-addr to the machine's address, members to the
-# others', secret-file, and mqtt.tcp to ":1883".
+# others', secret-file, auth.way, and mqtt.tcp to ":1883".
 cluster:
   node-name: c01
   # founds the cluster once another node answers that it has none

@@ -2,7 +2,7 @@
 # Node 3 of a cluster of three on one machine:
 #   corqtt --conf=configs/node3.yml
 # On machines of their own all can have the same ports; then set bind-addr to the machine's address, members to the
-# others', secret-file, and mqtt.tcp to ":1883".
+# others', secret-file, auth.way, and mqtt.tcp to ":1883".
 cluster:
   node-name: c03
   members: ["127.0.0.1:7946", "127.0.0.1:7947"]

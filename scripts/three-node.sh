@@ -115,6 +115,8 @@ start() {
   local inside=()
   if [ -n "$netns" ]; then
     flags+=("--cluster-secret-file=$data/secret")
+    # the flag would override the logins of a caller's own settings
+    [[ "${more[*]} ${!CO*}" =~ -auth-|-conf|QTT_AUTH|QTT_CONF ]] || flags+=(--auth-way=anonymous)
     inside=(ip netns exec "corqtt-$name")
   fi
   # the broker itself is the child, so that it gets the signal

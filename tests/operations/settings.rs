@@ -118,7 +118,7 @@ fn check_says_what_would_run() {
     let run = corqtt(&["-check", "-tcp", ":1884", "--level", "debug"]);
     assert_eq!(run.code, Some(0), "{}", run.stderr);
     assert!(
-        run.stdout.contains("listener: tcp :1884\n"),
+        run.stdout.contains("listener: tcp 127.0.0.1:1884\n"),
         "{}",
         run.stdout
     );
@@ -168,7 +168,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
     );
     assert_eq!(run.code, Some(0), "{}", run.stdout);
     assert!(
-        run.stdout.contains("listener: tcp :1003\n"),
+        run.stdout.contains("listener: tcp 127.0.0.1:1003\n"),
         "{}",
         run.stdout
     );
@@ -179,7 +179,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
     );
     let by_variable = with_environment(&["--check"], &[("CORQTT_CONF", file.path())]);
     assert!(
-        by_variable.stdout.contains("listener: tcp :1001\n"),
+        by_variable.stdout.contains("listener: tcp 127.0.0.1:1001\n"),
         "{}",
         by_variable.stdout
     );

@@ -9,6 +9,7 @@ mod auth;
 mod bridges;
 mod cluster;
 mod events;
+mod exposure;
 mod groups;
 mod listeners;
 mod logging;

@@ -102,6 +102,18 @@ impl ListenerSocket {
         }
     }
 
+    /// The address, unless the listener is a Unix socket.
+    pub(crate) const fn ip_address_mut(&mut self) -> Option<&mut Address> {
+        match self {
+            Self::Tcp(address)
+            | Self::Ws(address)
+            | Self::Tls(address, _)
+            | Self::Wss(address, _)
+            | Self::Quic(address, _) => Some(address),
+            Self::Unix(_) => None,
+        }
+    }
+
     /// The TLS settings, if the listener is encrypted.
     pub const fn tls(&self) -> Option<&TlsSettings> {
         match self {

@@ -111,7 +111,8 @@ pub(super) const ROWS: &[Row] = &[
     key("bridge-path", Kind::Path, Preset::None, "YAML file of the bridge"),
 
     key("auth.way", Kind::Choice(AuthWay::CHOICES), Usually("anonymous", "anonymous; username with auth.sources"),
-        "1 and 2 switch the data source on; auth-mode in its file chooses what identifies a client")
+        "1 and 2 switch the data source on, whose auth-mode chooses what identifies a client; unless this key is written, \
+         anonymous listeners stay on loopback")
         .also_named("auth-way").flag("auth-way"),
     key("auth.datasource", Kind::Choice(AuthSource::CHOICES), Is("free"), "where credentials and access rules are")
         .also_named("auth-datasource").flag("auth-ds"),
@@ -132,7 +133,7 @@ pub(super) const ROWS: &[Row] = &[
         "MQTT over TCP").flag("tcp"),
     key("mqtt.ws", Kind::Listen, Usually(":1882", "127.0.0.1:1882; :1882 (all interfaces) with authentication; off with mqtt.listeners"),
         "MQTT over WebSocket").flag("ws"),
-    key("mqtt.http", Kind::Listen, Usually(":8080", "127.0.0.1:8080"),
+    key("mqtt.http", Kind::Listen, Usually("127.0.0.1:8080", "127.0.0.1:8080"),
         "HTTP interface; :8080 opens it on all interfaces").flag("http"),
     key("mqtt.quic", Kind::Listen, Preset::None, "MQTT over QUIC").flag("quic"),
     flag("tls", Kind::Listen, Preset::None, "MQTT over TLS, with the certificate of mqtt.tls"),

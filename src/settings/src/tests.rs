@@ -368,7 +368,8 @@ fn a_wrong_window_or_declaration_is_refused_with_the_next_step() {
 
 #[test]
 fn what_is_in_force_is_told_without_secrets() {
-    let yaml = "mqtt:
+    let yaml = "auth: {way: anonymous}
+mqtt:
   shared: {strategy: random, groups: {a: sticky}}
   limits: {memory-max: 1GiB, queue-messages: 7}
   listeners: [{address: \":1884\", max-connections: 5}, {kind: ws, address: \"10.0.0.1:80\"}]
@@ -691,7 +692,7 @@ fn help_says_which_flags_do_nothing() {
 
 #[test]
 fn flags_override_the_environment_which_overrides_the_file() {
-    let yaml = "{mqtt: {tcp: ':1'}}";
+    let yaml = "{auth: {way: 0}, mqtt: {tcp: ':1'}}";
     let variable = [("CORQTT_TCP", ":2")];
     let port = |settings: Result<Settings, SettingsError>| {
         settings.expect("good").listeners[0].socket.address()
@@ -1095,7 +1096,7 @@ fn an_unnamed_listener_is_open_to_this_machine_only_while_clients_are_anonymous(
         let is_of = |notice: &Notice| notice.text.contains(flag);
         assert!(settings.notices.iter().any(is_of), "{flag}");
     }
-    let named = resolve(&[("tcp", ":1883")], &[], "").expect("good");
+    let named = resolve(&[("tcp", ":1883")], &[], "auth: {way: 0}").expect("good");
     assert_eq!(
         named.listeners[0].socket,
         ListenerSocket::Tcp(Address::read(":1883").expect("an address"))
@@ -1124,7 +1125,7 @@ fn listeners_that_everybody_may_use_are_warned_of() {
     let open_among = |listeners: &str| {
         let tls = format!("tls: {{{certificates}}}");
         open_listeners(&from_yaml(&format!(
-            "{{mqtt: {{{tls}, listeners: [{listeners}]}}}}"
+            "{{auth: {{way: 0}}, mqtt: {{{tls}, listeners: [{listeners}]}}}}"
         )))
     };
     for closed in [

@@ -100,7 +100,7 @@ def test_a_local_caller_changes_nothing_without_a_login_unless_mqtt_is_open(file
     (tmp_path / "users.yml").write_text("users: {}")
     options = {
         "with logins": {"arguments": ["--auth-way=1", "--auth-ds=file", f"--auth-path={tmp_path}/users.yml"]},
-        "on all interfaces": {"listeners": [("tcp", listener("tcp") | {"address": "0.0.0.0:0"})]},
+        "on all interfaces": {"listeners": [("tcp", listener("tcp") | {"address": "0.0.0.0:0", "auth": "anonymous"})]},
     }
     with running(files[0], **options[mqtt]) as broker:
         paths = bearer(broker, files[1]["admin"]).get("/openapi.json")["paths"]

@@ -177,7 +177,7 @@ def test_a_store_under_the_literal_name_is_still_used(tmp_path, variables):
 
 def test_comqtts_variables_override_the_file_and_yield_to_ours(tmp_path):
     variables = {"COMQTT_MQTT_TCP": ":2001", "COMQTT_MQTT_WS": ":2002", "CORQTT_WS": ":2003", "COMQTT_PORT": "tcp://10.0.0.1:1"}
-    assert "listener: tcp :2001\n  listener: ws :2003\n" in check_text(tmp_path, CLEAN, env=variables)[1]
+    assert "listener: tcp 127.0.0.1:2001\n  listener: ws 127.0.0.1:2003\n" in check_text(tmp_path, CLEAN, env=variables)[1]
 
 
 def test_side_files_take_the_same_forms(tmp_path):

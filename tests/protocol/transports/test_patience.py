@@ -67,7 +67,7 @@ def test_a_device_may_switch_its_radio_off(spawn, tmp_path):
     """Directly and behind the shipped HAProxy settings. Clients with a keep-alive of 0 are the control."""
     with contextlib.closing(Namespaces(2)) as network, contextlib.ExitStack() as stack:
         with network.inside(0):
-            direct = listener("tcp") | {"address": f"{network.host(0)}:0"}
+            direct = listener("tcp") | {"address": f"{network.host(0)}:0", "auth": "anonymous"}
             broker = spawn(listeners=[("proxy2", listener("proxy2")), ("tcp", direct)])
             front, probed = stack.enter_context(haproxy_with_probed_port(tmp_path, broker, network.host(0)))
             watcher = connected(broker, 0)

@@ -109,7 +109,8 @@ def test_the_peer_is_whom_a_proxy_header_names(broker, source, preface, remote):
 
 
 def test_the_flag_is_for_the_plain_listener_whose_peers_come_as_ipv6(spawn):
-    broker = spawn(listeners=[], flags={"ws": ":0"}, arguments=["--tcp=off", f"--forwarded-from={LOOPBACK},10.0.0.0/8"])
+    arguments = ["--tcp=off", "--auth-way=anonymous", f"--forwarded-from={LOOPBACK},10.0.0.0/8"]
+    broker = spawn(listeners=[], flags={"ws": ":0"}, arguments=arguments)
     assert logged_remote(broker, upgrade(Endpoint("ws", LOOPBACK, broker.port), "192.0.2.7")) == "192.0.2.7:0"
 
 

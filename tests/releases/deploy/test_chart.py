@@ -75,6 +75,10 @@ def test_every_option_has_its_effect():
     assert metrics["tokens"] == f"prometheus:metrics:{hashlib.sha256(metrics['token'].encode()).hexdigest()}\n"
 
 
+def test_anonymous_clients_are_written_into_the_settings_without_an_auth_block():
+    assert settings(Release({"allowAnonymous": True, "config": {"auth": None}}))["auth"] == {"way": "anonymous"}
+
+
 @pytest.mark.parametrize("grace, drain", [(45, "30s"), (30, "20s"), (10, "5s")])
 def test_the_drain_fits_into_the_grace_period(grace, drain):
     assert settings(Release({"terminationGracePeriodSeconds": grace}))["mqtt"]["limits"]["drain-timeout"] == drain

@@ -31,6 +31,7 @@ def test_limits_and_the_log(migration):
     assert migration.settings == {
         "storage-way": "memory",
         "log": {"level": "warn"},
+        "auth": {"way": "anonymous"},
         "mqtt": {
             "http": "off",
             "listeners": [

@@ -47,6 +47,9 @@
     {{- $config = omit $config "auth-way" "auth-datasource" "auth-path" }}
     {{- $_ := set $added "auth" (dict "way" "username" "datasource" "file" "conf-path" "/etc/comqtt/secrets/users.yml" "users-optional" true) }}
   {{- end }}
+{{- else if not (or $config.auth (hasKey $config "auth-way")) }}
+  {{- /* Without the key, the broker listens on loopback. */}}
+  {{- $_ := set $added "auth" (dict "way" "anonymous") }}
 {{- end }}
 
 {{- $mqtt := dict }}

@@ -59,6 +59,8 @@ pub(super) fn translate(
         for listener in active(&mut listeners).filter(|listener| listener.access.is_open()) {
             listener.item.block.set("auth", 0);
         }
+    } else if !is_local_only {
+        settings.set("auth.way", "anonymous");
     }
     let mut items: Vec<_> = listeners
         .into_iter()

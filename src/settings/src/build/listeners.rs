@@ -31,7 +31,6 @@ impl Builder<'_> {
                 of_found.push(values);
             }
         }
-        let mode = auth.effective_mode();
         let has_list = !found.is_empty();
         let values = self.values;
         let plain = |socket, is_named| ListenerSettings {
@@ -48,7 +47,6 @@ impl Builder<'_> {
                 .get::<Option<_>>(key)
                 .filter(|_| is_named || !has_list)
             {
-                let address = self.reachable(flag, address, is_named, mode);
                 found.push(plain(socket(address), is_named));
             }
         }
@@ -78,7 +76,7 @@ impl Builder<'_> {
         if blocks.is_empty() {
             self.check_certificate_is_used();
         }
-        self.warn_of_open(&found, mode);
+        self.limit_exposure(&mut found, auth);
         self.sources_of_listeners(sources, &mut found, &of_found);
         self.forward_on_unlisted(&mut found[of_found.len()..]);
         self.warn_of_forwarding_by_all(&found);
@@ -149,30 +147,6 @@ impl Builder<'_> {
         }
     }
 
-    /// The address to bind. If the operator named no address and `mode` is anonymous, the default address is narrowed to
-    /// loopback. For HTTP, `mode` is always anonymous.
-    fn reachable(
-        &mut self,
-        flag: &str,
-        address: Address,
-        is_named: bool,
-        mode: AuthWay,
-    ) -> Address {
-        if is_named || mode != AuthWay::Anonymous {
-            return address;
-        }
-        let port = address.port;
-        let (cause, what) = match flag {
-            "http" => ("no address is set for HTTP", "it, behind its login,"),
-            _ => ("clients are anonymous", "it"),
-        };
-        let text = format!(
-            "{cause}, so the {flag} listener is open to this machine only; --{flag}=:{port} opens {what} to all"
-        );
-        self.add_notice(log::Level::Info, text);
-        Address::loopback(port)
-    }
-
     /// Refuses a certificate that no listener uses. Given a certificate, comqtt encrypts its tcp and ws listeners, so a
     /// comqtt file must not silently yield unencrypted listeners here. Not needed with `mqtt.listeners`, where each listener
     /// states its kind.
@@ -182,30 +156,6 @@ impl Builder<'_> {
             let text = "no listener uses this certificate; name one in mqtt.listeners, or with --tls=:8883 or --wss=:8084, and close \
                  those in the clear with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did";
             self.refuse("mqtt.tls.server-cert", text);
-        }
-    }
-
-    /// Warns of listeners that other machines can reach without a login or a client certificate.
-    fn warn_of_open(&mut self, listeners: &[ListenerSettings], mode: AuthWay) {
-        let is_open = |listener: &&ListenerSettings| {
-            let socket = &listener.socket;
-            let address = match socket {
-                ListenerSocket::Quic(address, _) => Some(address),
-                _ => socket.tcp_address(),
-            };
-            let asks = socket.tls().is_some_and(|tls| tls.ca_cert.is_some());
-            let is_exposed = address.is_some_and(|address| !address.is_loopback());
-            is_exposed && !asks && listener.auth.unwrap_or(mode) == AuthWay::Anonymous
-        };
-        let open = listeners.iter().filter(is_open);
-        let open = open.map(|listener| format!("{} {}", listener.id, listener.socket.address()));
-        let open: Vec<_> = open.collect();
-        if !open.is_empty() {
-            self.warn(format!(
-                "clients are anonymous: whoever reaches {} may publish and subscribe; check logins (--auth-way), \
-                 use a firewall, listen on 127.0.0.1, or ask for client certificates (tls or wss, with mqtt.tls.ca-cert)",
-                open.join(", ")
-            ));
         }
     }
 
@@ -363,10 +313,12 @@ impl Builder<'_> {
         if self.program.is_http_opt_in && !is_named && !names_dashboard {
             return None;
         }
-        Some(HttpSettings {
-            address: self.reachable("http", address, is_named, AuthWay::Anonymous),
-            is_named,
-        })
+        if !is_named {
+            let text = "no address is set for HTTP, so the http listener is open to this machine only; \
+                 --http=:8080 opens it, behind its login, to all";
+            self.add_notice(log::Level::Info, text.to_owned());
+        }
+        Some(HttpSettings { address, is_named })
     }
 }
 
