@@ -84,3 +84,24 @@ def test_client_certificates_and_a_listeners_own_auth_open_only_that_listener(tm
 
 def test_anonymous_default_listeners_stay_on_loopback(tmp_path):
     assert addresses(checked(tmp_path, auth={"way": 0})[1]) == ["127.0.0.1:1883", "127.0.0.1:1882"]
+
+
+def test_quic_does_not_turn_comqtts_port_for_client_certificates_into_a_plain_one(tmp_path):
+    mqtt = {"tcp": ":1883", "ws": ":1882", "quic": ":2000", "tls": listener("mtls")["tls"]}
+    status, report = checked(tmp_path, auth={"way": 0}, mqtt=mqtt)
+    assert status == 1 and "mqtt.tls.ca-cert: applies only to the quic listener, not to tcp and ws" in report, report
+
+    advised = re.search(r"add (--tls=.*?),", report)[1].split()
+    status, report = check(tmp_path, "--conf=c.yml", *advised)
+    kinds = re.findall(r"^  listener: (\S+)", report, re.MULTILINE)
+    assert (status, kinds, "whoever reaches" in report) == (0, ["tls", "wss", "quic"], False), report
+
+    listed = {"listeners": [{"address": ":1883"}], "quic": ":2000", "tls": mqtt["tls"]}
+    assert checked(tmp_path, auth={"way": 0}, mqtt=listed)[0] == 0
+
+
+def test_a_certificate_that_only_quic_uses_is_named(tmp_path):
+    mqtt = {"quic": ":2000", "tls": listener("tls")["tls"]}
+    status, report = checked(tmp_path, mqtt=mqtt)
+    assert status == 0 and "mqtt.tls applies only to the quic listener" in report, report
+    assert "applies only" not in checked(tmp_path, "--tcp=off", "--ws=off", mqtt=mqtt)[1]

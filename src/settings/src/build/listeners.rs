@@ -74,7 +74,7 @@ impl Builder<'_> {
         }
         name_listeners(&mut found);
         if blocks.is_empty() {
-            self.check_certificate_is_used();
+            self.check_certificate_is_used(&found);
         }
         self.limit_exposure(&mut found, auth);
         self.sources_of_listeners(sources, &mut found, &of_found);
@@ -147,15 +147,31 @@ impl Builder<'_> {
         }
     }
 
-    /// Refuses a certificate that no listener uses. Given a certificate, comqtt encrypts its tcp and ws listeners, so a
-    /// comqtt file must not silently yield unencrypted listeners here. Not needed with `mqtt.listeners`, where each listener
-    /// states its kind.
-    fn check_certificate_is_used(&mut self) {
-        let mut encrypted = ["--tls", "--wss", "mqtt.quic"].into_iter();
-        if encrypted.all(|name| self.values.get::<Option<Address>>(name).is_none()) {
+    /// Given a certificate, comqtt encrypts its tcp and ws listeners, so a comqtt file must not silently yield unencrypted
+    /// listeners here. Not needed with `mqtt.listeners`, where each listener states its kind.
+    fn check_certificate_is_used(&mut self, listeners: &[ListenerSettings]) {
+        let is_on = |name| self.values.get::<Option<Address>>(name).is_some();
+        if is_on("--tls") || is_on("--wss") {
+            return;
+        }
+        if !is_on("mqtt.quic") {
             let text = "no listener uses this certificate; name one in mqtt.listeners, or with --tls=:8883 or --wss=:8084, and close \
                  those in the clear with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did";
-            self.refuse("mqtt.tls.server-cert", text);
+            return self.refuse("mqtt.tls.server-cert", text);
+        }
+        let plain = listeners.iter().filter(|each| each.socket.tcp_address().is_some());
+        let plain = Vec::from_iter(plain.map(|each| each.id.as_str())).join(" and ");
+        if plain.is_empty() {
+            return;
+        }
+        let text = format!(
+            "applies only to the quic listener, not to {plain} as in comqtt; to encrypt all clients, add --tls=:1883 --wss=:1882 \
+             --tcp=off --ws=off, and to keep listeners in the clear, list them in mqtt.listeners"
+        );
+        // a client of TLS notices a port in the clear, but nobody notices that strangers get in
+        match self.values.path("mqtt.tls.ca-cert") {
+            Some(_) => self.refuse("mqtt.tls.ca-cert", text),
+            None => self.warn(format!("mqtt.tls {text}")),
         }
     }
 
