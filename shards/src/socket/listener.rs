@@ -301,7 +301,7 @@ pub fn bind_udp(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
 ///
 /// # Errors
 /// When the path is taken, or the socket cannot be created, bound or set up.
-pub fn bind_unix(id: &str, path: &Path) -> Result<Bound, BindError> {
+pub fn bind_unix(id: &str, path: &Path, mode: u32) -> Result<Bound, BindError> {
     let error = |errno| BindError::new(id, Place::Unix(path.to_owned()), errno);
     let address = SocketAddrUnix::new(path).map_err(error)?;
     if let Ok(found) = std::fs::symlink_metadata(path) {
@@ -318,9 +318,8 @@ pub fn bind_unix(id: &str, path: &Path) -> Result<Bound, BindError> {
     }
     let holder = unix_socket().map_err(error)?;
     bind_socket(&holder, &address).map_err(error)?;
-    // the folder's permissions decide who may connect
-    let everybody = std::fs::Permissions::from_mode(0o666);
-    if let Err(cause) = std::fs::set_permissions(path, everybody) {
+    // before `listen`, so that nobody connects under the umask's mode
+    if let Err(cause) = std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)) {
         return Err(error(Errno::from_io_error(&cause).unwrap_or(Errno::IO)));
     }
     listen(&holder, BACKLOG).map_err(error)?;
@@ -484,7 +483,7 @@ mod tests {
     #[test]
     fn a_unix_socket_is_accepted_by_the_first_shard_only() {
         let folder = Folder::new("first");
-        let bound = bind_unix("unix", &folder.0.join("mqtt.sock")).expect("a socket");
+        let bound = bind_unix("unix", &folder.0.join("mqtt.sock"), 0o660).expect("a socket");
         assert!(bound.open(0).expect("a descriptor").is_some());
         assert!(bound.open(1).expect("nothing to do").is_none());
     }
@@ -493,8 +492,8 @@ mod tests {
     fn a_unix_socket_in_use_is_refused_and_a_left_one_replaced() {
         let folder = Folder::new("left");
         let path = folder.0.join("mqtt.sock");
-        let bound = bind_unix("unix", &path).expect("a socket");
-        let refused = bind_unix("unix-2", &path).expect_err("somebody listens");
+        let bound = bind_unix("unix", &path, 0o660).expect("a socket");
+        let refused = bind_unix("unix-2", &path, 0o660).expect_err("somebody listens");
         assert_eq!(refused.errno, Errno::ADDRINUSE);
         assert!(refused.to_string().contains("mqtt.sock"), "{refused}");
         drop(bound);
@@ -502,16 +501,16 @@ mod tests {
         let left = std::os::unix::net::UnixListener::bind(&path).expect("a socket");
         drop(left);
         assert!(path.exists());
-        bind_unix("unix", &path).expect("what was left is replaced");
+        bind_unix("unix", &path, 0o660).expect("what was left is replaced");
     }
 
     #[test]
     fn a_unix_socket_that_another_broker_put_there_stays() {
         let folder = Folder::new("other");
         let path = folder.0.join("mqtt.sock");
-        let bound = bind_unix("unix", &path).expect("a socket");
+        let bound = bind_unix("unix", &path, 0o660).expect("a socket");
         std::fs::rename(&path, folder.0.join("old.sock")).expect("it is there");
-        let other = bind_unix("unix-2", &path).expect("a socket of its own");
+        let other = bind_unix("unix-2", &path, 0o660).expect("a socket of its own");
         drop(bound);
         assert!(path.exists());
         drop(other);
@@ -519,15 +518,15 @@ mod tests {
     }
 
     #[test]
-    fn a_unix_socket_is_open_to_who_may_enter_its_folder() {
+    fn a_unix_socket_has_its_mode_whatever_the_umask() {
         let folder = Folder::new("mode");
         let path = folder.0.join("mqtt.sock");
-        let _bound = bind_unix("unix", &path).expect("a socket");
+        let _bound = bind_unix("unix", &path, 0o660).expect("a socket");
         let mode = std::fs::metadata(&path)
             .expect("it is there")
             .permissions()
             .mode();
-        assert_eq!(mode & 0o777, 0o666);
+        assert_eq!(mode & 0o777, 0o660);
     }
 
     #[test]
@@ -535,7 +534,7 @@ mod tests {
         let folder = Folder::new("file");
         let path = folder.0.join("mqtt.sock");
         std::fs::write(&path, "mine").expect("a file");
-        let refused = bind_unix("unix", &path).expect_err("a file is there");
+        let refused = bind_unix("unix", &path, 0o660).expect_err("a file is there");
         assert!(refused.to_string().contains("no socket"), "{refused}");
         assert!(path.exists());
     }

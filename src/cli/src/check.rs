@@ -311,6 +311,21 @@ fn local_callers_note(settings: &Settings) -> Option<String> {
     })
 }
 
+/// Names the Unix sockets whose mode is not written.
+fn socket_notes(settings: &Settings) -> Vec<String> {
+    let notes = settings.listeners.iter().filter_map(|listener| {
+        let (ListenerSocket::Unix(path), None) = (&listener.socket, listener.mode) else {
+            return None;
+        };
+        Some(format!(
+            "only the broker's user and group may connect to {}; add other clients' users to that group, or give the socket \
+             mode: \"0666\" in mqtt.listeners to admit every local user",
+            path.display()
+        ))
+    });
+    notes.collect()
+}
+
 /// Names what the memory store cannot keep for bridges and outputs.
 fn memory_store_notes(settings: &Settings, has_kafka: bool) -> Vec<String> {
     if settings.storage.way != StorageWay::Memory {
@@ -347,11 +362,13 @@ fn add_remarks(
     let notices = notices.filter(|text| !warnings.contains(text));
     let expiring = tls::expiry::warnings();
     let of_http = local_callers_note(settings);
+    let of_sockets = socket_notes(settings);
     let of_rules = auth.map(|auth| auth.notes(settings)).unwrap_or_default();
     let of_store = memory_store_notes(settings, bridge.is_some());
     let notes: Vec<_> = notices
         .chain(&expiring)
         .chain(&of_rules)
+        .chain(&of_sockets)
         .chain(&of_http)
         .chain(&of_store)
         .collect();

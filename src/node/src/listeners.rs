@@ -44,7 +44,10 @@ pub(super) fn listen(
         | ListenerSocket::Wss(address, _) => {
             open_each(resolve(address)?, |address| bind(id, address))?
         }
-        ListenerSocket::Unix(path) => vec![bind_unix(id, path)?],
+        ListenerSocket::Unix(path) => {
+            let mode = listener.mode.unwrap_or(ListenerSettings::DEFAULT_MODE);
+            vec![bind_unix(id, path, mode)?]
+        }
         ListenerSocket::Quic(address, _) => {
             open_each(resolve(address)?, |address| bind_udp(id, address))?
         }

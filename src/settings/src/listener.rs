@@ -18,6 +18,8 @@ pub struct ListenerSettings {
     pub socket: ListenerSocket,
     /// Whether the listener was configured explicitly. A default listener binds to loopback unless logins are checked.
     pub is_named: bool,
+    /// The permissions of a Unix socket, if they are written.
+    pub mode: Option<u32>,
     /// The load balancers whose PROXY header is trusted.
     pub proxy_protocol_from: Vec<Cidr>,
     pub connections_max: Option<u64>,
@@ -37,18 +39,22 @@ pub struct ListenerSettings {
 }
 
 impl ListenerSettings {
+    /// The owner and the group of a Unix socket may connect.
+    pub const DEFAULT_MODE: u32 = 0o660;
+
     /// A listener with the defaults, and without an id.
     #[must_use]
     pub fn new(socket: ListenerSocket) -> Self {
         Self::read(socket, &Values::default())
     }
 
-    /// `block` is an item of `mqtt.listeners`. The id, the rewrites, the sources and the tenant are left to `build`.
+    /// `block` is an item of `mqtt.listeners`. The id, the mode, the rewrites, the sources and the tenant are left to `build`.
     pub(crate) fn read(socket: ListenerSocket, block: &Values) -> Self {
         Self {
             id: String::new(),
             socket,
             is_named: true,
+            mode: None,
             proxy_protocol_from: block.get("mqtt.listeners[].proxy-protocol-from"),
             connections_max: block.get("mqtt.listeners[].max-connections"),
             auth: block.get("mqtt.listeners[].auth"),

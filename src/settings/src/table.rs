@@ -154,6 +154,7 @@ pub(super) const ROWS: &[Row] = &[
 
     key("mqtt.listeners[].kind", Kind::Choice(ListenerKind::CHOICES), Is("tcp"), "transport of the listener"),
     key("mqtt.listeners[].address", Kind::Text, Preset::None, "HOST:PORT, :PORT for all interfaces; a path for unix").compared(false),
+    key("mqtt.listeners[].mode", Kind::Text, Derived("0660"), "permissions of a Unix socket, in octal; 0666 admits every local user"),
     key("mqtt.listeners[].tls.ca-cert", Kind::Path, Derived("mqtt.tls.ca-cert"), "as mqtt.tls.ca-cert"),
     key("mqtt.listeners[].tls.server-cert", Kind::Path, Derived("mqtt.tls.server-cert"), "as mqtt.tls.server-cert").compared(false),
     key("mqtt.listeners[].tls.server-key", Kind::Path, Derived("mqtt.tls.server-key"), "as mqtt.tls.server-key").compared(false),

@@ -255,6 +255,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
         Some("mqtt.shared.windows" | "mqtt.shared.attempts" | "mqtt.shared.ack-timeouts") => {
             return "{workers: 7}".into();
         }
+        Some("mqtt.listeners[].mode") => return "0600".into(),
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
         Some(key) if key.ends_with("proxy") => return "http://a.example:3128".into(),
@@ -518,6 +519,8 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
             full_with_sources()
         } else if key.starts_with("sinks") {
             full_with_sink(key)
+        } else if key == "mqtt.listeners[].mode" {
+            full().with("mqtt.listeners[].kind", "unix")
         } else if key.ends_with("proxy-certificates-from") {
             full()
                 .without("mqtt.tls.ca-cert")

@@ -4,6 +4,8 @@
 import contextlib
 import os
 import re
+import stat
+from pathlib import Path
 
 import pytest
 import yaml
@@ -105,3 +107,20 @@ def test_a_certificate_that_only_quic_uses_is_named(tmp_path):
     status, report = checked(tmp_path, mqtt=mqtt)
     assert status == 0 and "mqtt.tls applies only to the quic listener" in report, report
     assert "applies only" not in checked(tmp_path, "--tcp=off", "--ws=off", mqtt=mqtt)[1]
+
+
+@pytest.mark.parametrize(("written", "mode"), [({}, 0o660), ({"mode": "0666"}, 0o666), ({"mode": 600}, 0o600)])
+def test_a_unix_socket_is_for_its_owner_and_group_unless_a_mode_is_written(spawn, tmp_path, written, mode):
+    block = listener("unix") | {"auth": "anonymous"} | written
+    spawn(listeners=[("unix", block)])
+    assert stat.S_IMODE(Path(block["address"]).stat().st_mode) == mode
+    status, report = checked(tmp_path, mqtt={"listeners": [block]})
+    assert (status, f"user and group may connect to {block['address']};" in report) == (0, not written), report
+
+
+@pytest.mark.parametrize(
+    ("kind", "mode", "words"), [("unix", "0668", "in octal"), ("unix", "4777", "in octal"), ("tcp", "0660", "kind: unix")]
+)
+def test_a_wrong_mode_is_refused(tmp_path, kind, mode, words):
+    status, report = checked(tmp_path, mqtt={"listeners": [listener(kind) | {"mode": mode}]})
+    assert status == 1 and words in report, report

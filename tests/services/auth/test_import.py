@@ -120,11 +120,10 @@ def test_a_mount_point_becomes_a_tenant(migration):
     assert "corqtt ctl tenants add acme" in printed
 
 
-@pytest.mark.parametrize(("mode", "status"), [(0o700, 0), (0o755, 1)])
-def test_a_unix_socket_needs_a_private_directory(migration, mode, status):
-    migration.directory.chmod(mode)
-    migration.run("listener 0 s\nallow_anonymous true", status)
-    assert addresses(migration) == ["localhost:1883" if status else f"{migration.directory}/s"]
+def test_a_unix_socket_needs_no_private_directory(migration):
+    migration.directory.chmod(0o755)
+    migration.run("listener 0 s\nallow_anonymous true")
+    assert addresses(migration) == [f"{migration.directory}/s"]
 
 
 @pytest.mark.parametrize("line", ["bridge_psk abc123", "bridge_require_ocsp true", "bridge_tls_version tlsv1.3", "bridge_new true"])

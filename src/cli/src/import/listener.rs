@@ -2,7 +2,6 @@
 //! Translates one listener: its address, WebSocket and TLS.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use corqtt_codec::namespace::{NAME_RULE, is_name};
@@ -21,7 +20,6 @@ pub(super) type Declared = (Option<Directive>, Socket, Section);
 
 /// Where mosquitto listens if its configuration has no listener.
 pub(super) const LOCAL_ONLY: &str = "localhost:1883";
-const SEARCHABLE_BY_GROUP_OR_OTHERS: u32 = 0o011;
 const UNSEEN_CERTIFICATES: &str = "the import cannot see your clients' certificates, so check one with `openssl x509 -noout -text`: \
 unlike mosquitto, corqtt refuses X.509 version 1, CA:TRUE, a critical certificatePolicies, P-521 keys, ECDSA with SHA-512 and \
 more than three intermediates";
@@ -78,16 +76,8 @@ impl Socket {
 
     /// Applies `socket_domain`. Returns why more clients could reach this socket in corqtt than in mosquitto, if they could.
     fn narrow(&mut self, is_ipv6: Option<bool>) -> Option<&'static str> {
-        let address = match self {
-            Self::Tcp(address) => address,
-            Self::Unix(path) => {
-                let directory = path.parent().and_then(|parent| parent.metadata().ok());
-                return directory
-                    .is_none_or(|directory| directory.mode() & SEARCHABLE_BY_GROUP_OR_OTHERS != 0)
-                    .then_some(
-                        "corqtt gives a Unix socket mode 0666; restrict access to its directory",
-                    );
-            }
+        let Self::Tcp(address) = self else {
+            return None;
         };
         let ip: IpAddr = match (&address.host, is_ipv6) {
             (Host::Ip(ip), _) => *ip,

@@ -254,9 +254,21 @@ impl Builder<'_> {
             }
         };
         Some(ListenerSettings {
+            mode: self.socket_mode(kind, values),
             rewrites: self.rewrites(values),
             ..ListenerSettings::read(socket, values)
         })
+    }
+
+    fn socket_mode(&mut self, kind: ListenerKind, listener: &Values) -> Option<u32> {
+        let key = "mqtt.listeners[].mode";
+        let problem = match u32::from_str_radix(&listener.text(key)?, 8) {
+            _ if kind != ListenerKind::Unix => "is only for kind: unix",
+            Ok(mode @ ..=0o777) => return Some(mode),
+            _ => "expected permissions in octal, such as 0660",
+        };
+        self.problems.extend(listener.problem(key, problem));
+        None
     }
 
     fn rewrites(&mut self, listener: &Values) -> Rewrites {
