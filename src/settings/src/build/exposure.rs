@@ -7,17 +7,25 @@ use crate::error::Problem;
 use crate::value::{Address, Host};
 use crate::{AuthSettings, ListenerSettings};
 
-const HOW_TO_OPEN: &str = "set auth.way (--auth-way) to username to check logins, or to anonymous to admit everybody";
+const HOW_TO_OPEN: &str =
+    "set auth.way (--auth-way) to username to check logins, or to anonymous to admit everybody";
 
 impl Builder<'_> {
     /// Keeps on loopback each listener that nothing has opened, and warns of those that are open to everybody.
-    pub(super) fn limit_exposure(&mut self, listeners: &mut [ListenerSettings], auth: &AuthSettings) {
+    pub(super) fn limit_exposure(
+        &mut self,
+        listeners: &mut [ListenerSettings],
+        auth: &AuthSettings,
+    ) {
         let has_way = auth.way != AuthWay::Anonymous || self.values.named("auth.way").is_some();
         let mode = auth.effective_mode();
         let mut open = Vec::new();
         for listener in listeners {
             let id = &listener.id;
-            let asks_certificate = listener.socket.tls().is_some_and(|tls| tls.ca_cert.is_some());
+            let asks_certificate = listener
+                .socket
+                .tls()
+                .is_some_and(|tls| tls.ca_cert.is_some());
             let is_anonymous = listener.auth.unwrap_or(mode) == AuthWay::Anonymous;
             let Some(address) = listener.socket.ip_address_mut() else {
                 continue;
@@ -26,7 +34,11 @@ impl Builder<'_> {
                 continue;
             }
             if !listener.is_named {
-                let and_way = if has_way { "" } else { " with --auth-way=anonymous" };
+                let and_way = if has_way {
+                    ""
+                } else {
+                    " with --auth-way=anonymous"
+                };
                 let text = format!(
                     "clients are anonymous, so the {id} listener is open to this machine only; --{id}={address}{and_way} opens it to all"
                 );

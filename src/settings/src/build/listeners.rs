@@ -159,7 +159,9 @@ impl Builder<'_> {
                  those in the clear with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did";
             return self.refuse("mqtt.tls.server-cert", text);
         }
-        let plain = listeners.iter().filter(|each| each.socket.tcp_address().is_some());
+        let plain = listeners
+            .iter()
+            .filter(|each| each.socket.tcp_address().is_some());
         let plain = Vec::from_iter(plain.map(|each| each.id.as_str())).join(" and ");
         if plain.is_empty() {
             return;
