@@ -53,7 +53,8 @@
 #bridge-path:
 
 auth:
-  # 1 and 2 switch the data source on; auth-mode in its file chooses what identifies a client
+  # 1 and 2 switch the data source on, whose auth-mode chooses what identifies a client; unless this key is
+  # written, anonymous listeners stay on loopback
   # takes anonymous/0, username/1, clientid/2; flag --auth-way; default: anonymous; username with auth.sources
   #way:
   # where credentials and access rules are
@@ -135,6 +136,9 @@ mqtt:
       # HOST:PORT, :PORT for all interfaces; a path for unix
       # takes a text; default: none
       #address:
+      # permissions of a Unix socket, in octal; 0666 admits every local user
+      # takes a text; default: 0660
+      #mode:
       #tls:
         # as mqtt.tls.ca-cert
         # takes a path; default: mqtt.tls.ca-cert
@@ -967,9 +971,10 @@ dashboard:
   # file with lasting tokens, as lines NAME:ROLE:SHA-256-HEX
   # takes a path; default: none
   #tokens-file:
-  # whether callers on loopback need a login too; the Debian package may override it, see docs/install.md
-  # takes true or false
-  #require-login: false
+  # true: callers on loopback always need a login; false: they may use most routes while MQTT is anonymous and
+  # on loopback; the Debian package may override it, see docs/install.md
+  # takes true or false; default: loopback may read the metrics, statistics, settings and nodes
+  #require-login:
   # whether /metrics needs no login
   # takes true or false
   #public-metrics: false

@@ -53,7 +53,7 @@ def settings(name: str, tcp: int, arguments: argparse.Namespace) -> dict:
     listener: dict = {"address": f"127.0.0.1:{tcp}"}
     if name == arguments.in_tenant:
         listener["tenant"] = "acme"
-    return {"mqtt": {"listeners": [listener]}}
+    return {"mqtt": {"listeners": [listener]}, "dashboard": {"require-login": False}}
 
 
 def measure(name: str, command: str, load: str, bench: str, arguments: argparse.Namespace) -> float:

@@ -23,6 +23,7 @@ ATTACHED = re.compile(r"attached listener address=(\S+) id=(\S+) protocol=(\S+)"
 LINES_KEPT = 4000
 # For `shards`: the broker chooses their number.
 DEFAULT_SHARDS = "default"
+TRUST_LOOPBACK = {"COMQTT_DASHBOARD_REQUIRE_LOGIN": "false"}
 
 
 class Broker:
@@ -94,6 +95,9 @@ class SpawnedBroker(Broker):
     follow the binary's name, `prefix` are the words of a command that runs it. `http` is where HTTP listens; `env` is
     added to the environment. `program` is another binary than the one under test. With `start_seconds=None` the
     constructor does not wait, for a broker that is not meant to come up.
+
+    Unless `conf` has `require-login`, it is written as false, so that a test needs no token for the API. With
+    `trusts_loopback=False` the broker has its default, and writes its local token below XDG_CONFIG_HOME, which `env` should name.
     """
 
     def __init__(
@@ -110,6 +114,7 @@ class SpawnedBroker(Broker):
         http=f"{LOOPBACK}:0",
         env=None,
         program=None,
+        trusts_loopback=True,
         start_seconds=DEADLINE * 2,
     ):
         super().__init__()
@@ -132,10 +137,12 @@ class SpawnedBroker(Broker):
         except BaseException:
             self._directory.cleanup()
             raise
+        # a variable outlasts a test's edits of the file
+        trust = TRUST_LOOPBACK if trusts_loopback and "require-login" not in (conf or "") else {}
         self.process = subprocess.Popen(
             command,
             cwd=self._directory.name,
-            env={**os.environ, **(env or {})},
+            env={**os.environ, **trust, **(env or {})},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -63,7 +63,8 @@ class Node:
 
 @contextlib.contextmanager
 def running(folder: Path, *arguments: str, env: Mapping[str, str] | None = None, prefix: Sequence[str] = ()) -> Iterator[Node]:
-    node = Node(folder, [*prefix, binary(), *arguments], {"CORQTT_SHARDS": "1", "CORQTT_RUNTIME": "epoll", **(env or {})})
+    own = {"CORQTT_SHARDS": "1", "CORQTT_RUNTIME": "epoll", "XDG_CONFIG_HOME": str(folder / ".config")}
+    node = Node(folder, [*prefix, binary(), *arguments], {**own, **(env or {})})
     try:
         yield node
     finally:

@@ -179,7 +179,9 @@ fn flags_override_the_environment_which_overrides_the_file() {
     );
     let by_variable = with_environment(&["--check"], &[("CORQTT_CONF", file.path())]);
     assert!(
-        by_variable.stdout.contains("listener: tcp 127.0.0.1:1001\n"),
+        by_variable
+            .stdout
+            .contains("listener: tcp 127.0.0.1:1001\n"),
         "{}",
         by_variable.stdout
     );

@@ -40,7 +40,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::guard::Guard;
 use crate::http::api::local::totals;
 use crate::http::api::{REQUESTS, comparison, peers, traces};
-use crate::http::{Access, Login, LoginTask, Maxima, NodeSources, Sources, problems};
+use crate::http::{Access, LocalCallers, Login, LoginTask, Maxima, NodeSources, Sources, problems};
 use crate::http::{Agreement, ApiState, Files};
 
 /// How long shutdown waits for the thread. After that, the process exits without it.
@@ -104,7 +104,7 @@ impl Http {
     /// # Errors
     /// When a file cannot be used, or `dashboard.allowed-origins` is invalid.
     pub fn check(http: &HttpSettings, settings: &Settings) -> anyhow::Result<()> {
-        Access::new(http, &settings.login, false)?;
+        Access::new(http, &settings.login, LocalCallers::NeedLogin)?;
         Guard::open(&settings.login).map(drop)
     }
 
@@ -133,14 +133,16 @@ impl Http {
         let opened = opened.map_err(|error| {
             anyhow!("{error}; --http=HOST:PORT names one, --http=off does without")
         })?;
+        let bound = Vec::from_iter(opened.iter().map(|(_, bound)| *bound));
         let listeners = opened
             .into_iter()
             .map(|(fd, bound)| (TcpListener::from(fd), bound))
             .collect();
         let (guard, login_task) = Guard::open(&settings.login)?;
+        let local_callers = LocalCallers::new(&settings.login, is_anonymous && is_local, &bound);
         Ok(Self {
             listeners,
-            access: Access::new(http, &settings.login, is_anonymous && is_local)?,
+            access: Access::new(http, &settings.login, local_callers)?,
             guard,
             login_task,
         })

@@ -4,12 +4,14 @@
 use std::cell::Cell;
 use std::fmt;
 use std::io::{self, IsTerminal, Read};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, Bytes};
+use corqtt_admin::http::LocalToken;
 use corqtt_auth::passwd::read_password;
 use corqtt_settings::side_file::read_text;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, RETRY_AFTER};
@@ -23,6 +25,7 @@ use tokio::task::JoinSet;
 use super::hints::with_commands;
 
 pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:8080";
+const LOCALHOST: &str = "localhost";
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// How long a node has to say that it is ready, before another one is preferred.
 const READY_MAX: Duration = Duration::from_secs(2);
@@ -154,6 +157,15 @@ pub(super) fn read_token(path: &Path) -> anyhow::Result<String> {
     Ok(token.to_owned())
 }
 
+/// The token that a broker of this user has written for the URL's address. `localhost` is the address of that name.
+fn local_token(url: &Url, localhost: Option<IpAddr>) -> Option<String> {
+    let ip = match url.host_str()? {
+        LOCALHOST => localhost?,
+        host => host.trim_matches(['[', ']']).parse().ok()?,
+    };
+    LocalToken::read(SocketAddr::new(ip, url.port_or_known_default()?))
+}
+
 /// Asks once at a terminal, or reads the first line of standard input.
 pub(super) fn ask_password() -> anyhow::Result<String> {
     match io::stdin().is_terminal() {
@@ -168,6 +180,8 @@ pub(super) struct ApiClient {
     urls: Vec<String>,
     /// The index of the one that is asked first.
     first: Cell<usize>,
+    /// The only address of `localhost` that is dialled, if a broker has written a token for it.
+    localhost: Option<IpAddr>,
     runtime: Runtime,
 }
 
@@ -178,9 +192,19 @@ impl ApiClient {
             true => (*corqtt_tls::client(ca_cert, None)?).clone(),
             false => corqtt_tls::unused_client()?,
         };
+        // another user may listen at the name's other address, and must not get the local token
+        let ips = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let localhost = ips.into_iter().find(|&ip| {
+            let mut named = urls.iter().filter(|url| url.host_str() == Some(LOCALHOST));
+            named.any(|url| local_token(url, Some(ip)).is_some())
+        });
+        let mut builder = Client::builder();
+        if let Some(ip) = localhost {
+            builder = builder.resolve(LOCALHOST, SocketAddr::new(ip, 0));
+        }
         Ok(Self {
             // credentials go to the named broker only
-            client: Client::builder()
+            client: builder
                 .no_proxy()
                 .redirect(redirect::Policy::none())
                 .tls_backend_preconfigured(tls)
@@ -189,6 +213,7 @@ impl ApiClient {
                 .build()?,
             urls: urls.iter().map(url_text).collect(),
             first: Cell::new(0),
+            localhost,
             runtime: tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?,
@@ -297,7 +322,9 @@ impl ApiClient {
             let mut request = self
                 .client
                 .request(method.clone(), format!("{}{path}", self.url()));
-            if let Some(token) = token {
+            // read for each request, because a restart replaces it
+            let local = || local_token(&parse_url(self.url()).ok()?, self.localhost);
+            if let Some(token) = token.map(str::to_owned).or_else(local) {
                 request = request.bearer_auth(token);
             }
             if let Some(name) = precondition {

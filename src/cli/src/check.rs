@@ -294,7 +294,7 @@ fn list_limit_and_log(settings: &Settings, item: &mut impl FnMut(&str, &dyn Disp
     }
 }
 
-/// Says that loopback is not enough for a change, unless the settings ask for a login anyway.
+/// Says for what loopback is not enough, unless the settings have chosen that.
 fn local_callers_note(settings: &Settings) -> Option<String> {
     let is_open = |listener: &ListenerSettings| {
         let is_local = match &listener.socket {
@@ -303,12 +303,21 @@ fn local_callers_note(settings: &Settings) -> Option<String> {
         };
         is_local && listener.auth.unwrap_or(settings.auth.way) == AuthWay::Anonymous
     };
-    let applies = settings.http.is_some()
-        && !settings.login.requires_login
-        && !settings.listeners.iter().all(is_open);
-    applies.then(|| {
-        "every change over HTTP needs a login, also to drain or remove a node from this machine; give scripts a token (corqtt dashboard token)".to_owned()
-    })
+    settings.http.as_ref()?;
+    let text = match (
+        settings.login.requires_login,
+        settings.listeners.iter().all(is_open),
+    ) {
+        (Some(true), _) | (Some(false), true) => return None,
+        (_, false) => {
+            "every change over HTTP needs a login, also to drain or remove a node from this machine; give scripts a token (corqtt dashboard token)"
+        }
+        (None, true) => {
+            "HTTP callers on this machine need a login for messages, clients and changes, except corqtt ctl as the broker's user; \
+             give scripts a token (corqtt dashboard token), or write dashboard.require-login: false to trust every local program and proxy"
+        }
+    };
+    Some(text.to_owned())
 }
 
 /// Names the Unix sockets whose mode is not written.

@@ -119,7 +119,7 @@ fn translate(mut conf: Conf, files: &mut Files, report: &mut Report) -> anyhow::
     })?;
     general::persistence(&mut conf.general, &mut settings, report)?;
     general::log(&mut conf.general, &mut settings, report)?;
-    // mosquitto has no HTTP interface, and callers on loopback could publish through it without a login
+    // mosquitto has no HTTP interface
     settings.set("mqtt.http", "off");
     // before the listeners, which a general directive that is left over may close
     general::limits(&mut conf.general, &mut settings, report)?;

@@ -6,6 +6,7 @@
 mod accounts;
 mod backup;
 pub mod command;
+mod local_token;
 mod requests;
 mod sync;
 mod throttle;
@@ -33,6 +34,7 @@ use self::sync::{AccountSync, Command, View};
 use self::tokens::{ApiTokens, Claims};
 use self::verifier::Verifier;
 
+pub use self::local_token::LocalToken;
 pub use self::requests::{Credentials, DashboardUser};
 pub use self::tokens::LOGIN_SECS;
 pub use self::users::{PASSWORD_CHARS_MIN, Role};

@@ -77,7 +77,8 @@ class Checkout(Terminal):
         self.broker.expect()
 
     def await_subscription(self, topic_filter: str) -> None:
-        self.wait_until(f"curl -sf 127.0.0.1:8080/api/v1/mqtt/subscriptions | grep -F {shlex.quote(json.dumps(topic_filter))}")
+        ask = 'curl -sf -H "Authorization: Bearer $(cat ~/.config/corqtt/local/127.0.0.1:8080)"'
+        self.wait_until(f"{ask} 127.0.0.1:8080/api/v1/mqtt/subscriptions | grep -F {shlex.quote(json.dumps(topic_filter))}")
 
     def inside(self) -> contextlib.AbstractContextManager[None]:
         """This thread is in the private network. What it opens or starts meanwhile stays there."""

@@ -26,6 +26,8 @@ def test_the_commands_work(checkout):
     cluster, clients = README["Run three nodes"]
     checkout.serve(cluster, [f"http://127.0.0.1:{port}" for port in (8080, 8081, 8082)])
     checkout.run(clients)
+    for flags in ("", "--url http://localhost:8081"):
+        assert "sensor" in checkout.run(f"corqtt ctl clients {flags}")
     checkout.run(*README["Configure"])
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The broker as README starts it: no arguments, no file, no environment, in an empty directory. Its ports are fixed, so
+"""The broker as README starts it: no arguments, no file, only a HOME, in an empty directory. Its ports are fixed, so
 it gets a network of its own, and so does its client: this file, run there as a program."""
 
 import contextlib
@@ -106,9 +106,10 @@ def test_it_keeps_what_it_keeps_below_its_directory(run, tmp_path):
 @contextlib.contextmanager
 def started(command, directory, log):
     """A broker that has nothing to go by, until SIGTERM, which it must take well."""
+    env = {"HOME": str(Path(log).parent)}
     with open(log, "wb") as said:
         broker = subprocess.Popen(
-            [command], cwd=directory, env={}, stdin=subprocess.DEVNULL, stdout=said, stderr=subprocess.STDOUT
+            [command], cwd=directory, env=env, stdin=subprocess.DEVNULL, stdout=said, stderr=subprocess.STDOUT
         )
     try:
         await_port(broker)

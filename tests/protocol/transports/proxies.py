@@ -46,13 +46,19 @@ def running(name, *arguments, is_up):
 
 
 @contextlib.contextmanager
-def nginx(folder, broker):
-    """Yields where its clients connect."""
+def nginx_with(folder, location):
+    """Yields its port."""
     (port,) = free_ports(1)
-    (block,) = Examples("load-balancer.md")["proxy_pass"]
-    location = block.replace("127.0.0.1:1882", broker.endpoint.url_host).text
     (folder / "nginx.conf").write_text(NGINX.replace("PORT", str(port)).replace("LOCATION", location))
     with running("nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr", is_up=(folder / "nginx.pid").exists):
+        yield port
+
+
+@contextlib.contextmanager
+def nginx(folder, broker):
+    """Yields where its clients connect."""
+    (block,) = Examples("load-balancer.md")["proxy_pass"]
+    with nginx_with(folder, block.replace("127.0.0.1:1882", broker.endpoint.url_host).text) as port:
         yield Endpoint("ws", LOOPBACK, port)
 
 

@@ -2,19 +2,21 @@
 """WebSocket behind a reverse proxy: `X-Forwarded-For` is believed from the addresses in `forwarded-from` only."""
 
 import contextlib
+import types
 
 import pytest
 import yaml
 
 from harness import V5, unique
 from harness.broker import SpawnedBroker
+from harness.http import Api
 from harness.login import first_login
 from harness.servers.service import Service
 from harness.transport import LOOPBACK, Endpoint, listener, proxy_v1, proxy_v2
 from harness.waiting import until
 from harness.websocket import Refused, WebSocket
 from harness.wire import CONNACK, Wire, connect
-from protocol.transports.proxies import nginx
+from protocol.transports.proxies import nginx, nginx_with
 
 PROXIES = ["127.0.0.1", "10.0.0.0/8", "fd00::/8"]
 
@@ -112,6 +114,15 @@ def test_the_flag_is_for_the_plain_listener_whose_peers_come_as_ipv6(spawn):
     arguments = ["--tcp=off", "--auth-way=anonymous", f"--forwarded-from={LOOPBACK},10.0.0.0/8"]
     broker = spawn(listeners=[], flags={"ws": ":0"}, arguments=arguments)
     assert logged_remote(broker, upgrade(Endpoint("ws", LOOPBACK, broker.port), "192.0.2.7")) == "192.0.2.7:0"
+
+
+def test_behind_nginx_with_only_proxy_pass_the_api_needs_a_login(spawn, tmp_path):
+    broker = spawn(trusts_loopback=False, env={"XDG_CONFIG_HOME": str(tmp_path)})
+    with nginx_with(tmp_path, f"location / {{ proxy_pass http://{LOOPBACK}:{broker.http[1]}; }}") as port:
+        stranger = Api(types.SimpleNamespace(http=(LOOPBACK, port)))
+        stranger.get("/healthz")
+        stranger.request("GET", "/api/v1/mqtt/retained").expect(401)
+        stranger.request("POST", "/api/v1/mqtt/message", {"topic_name": "door", "payload": "open"}).expect(401)
 
 
 def test_behind_nginx_each_client_has_its_own_limit_of_connections(spawn, tmp_path):

@@ -185,6 +185,7 @@ fn damage_stops_the_broker_and_a_new_start_repairs_it() {
             builder
                 .set("tcp", "127.0.0.1:0")
                 .set("http", "127.0.0.1:0")
+                .set("dashboard.require-login", false)
                 .start()
                 .expect("a broker")
         };

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The middleware that judges every request by its [`Permissions`], and logs every change.
 //!
-//! A caller on loopback needs no login for some routes, but may change something only while MQTT is as open to it. A proxy
-//! that adds no header cannot be told from such a caller.
+//! A proxy that adds no header cannot be told from a caller on loopback, so an address alone gives only the metrics, the
+//! statistics, the settings and the nodes. [`LocalCallers`] says who gets more without a login.
 //!
 //! A page in a browser on this machine is on loopback too. Such a page could read answers if its own name pointed here (DNS
 //! rebinding), so the Host must be a name that nobody else can have. It could also send a POST without reading the answer, so
 //! a change without a login must have no Origin.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use corqtt_login::LocalToken;
 use corqtt_settings::{Host, HttpSettings, LoginSettings};
 use futures_util::StreamExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -38,14 +39,58 @@ const ACCOUNT_BODY_BYTES_MAX: usize = 8 << 10;
 /// How often the token of a stream of events is checked again.
 const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 
+/// Which routes a caller on loopback may use without a login.
+#[derive(Debug)]
+pub(crate) enum LocalCallers {
+    /// None.
+    NeedLogin,
+    /// Those of [`Kind::Released`].
+    Observe,
+    /// With this token, also those of [`Kind::Api`].
+    WithToken(LocalToken),
+    /// Those of both kinds.
+    Trusted,
+}
+
+impl LocalCallers {
+    /// `is_mqtt_open`: every MQTT listener is anonymous and on loopback. `bound` are the sockets of HTTP.
+    pub(crate) fn new(login: &LoginSettings, is_mqtt_open: bool, bound: &[SocketAddr]) -> Self {
+        LocalToken::remove_stale(bound);
+        match (login.requires_login, is_mqtt_open) {
+            (Some(true), _) => Self::NeedLogin,
+            (_, false) => Self::Observe,
+            (Some(false), true) => Self::Trusted,
+            (None, true) => match LocalToken::issue(bound) {
+                Ok(token) => Self::WithToken(token),
+                Err(error) => {
+                    log::info!(
+                        "corqtt ctl needs a login: {error:#}; set XDG_CONFIG_HOME to a writable folder for both"
+                    );
+                    Self::Observe
+                }
+            },
+        }
+    }
+
+    fn is_token(&self, credential: &Credential) -> bool {
+        matches!((self, credential), (Self::WithToken(own), Credential::Bearer(token)) if own.matches(token))
+    }
+
+    const fn may_use(&self, kind: Kind, has_token: bool) -> bool {
+        match (self, kind) {
+            (Self::NeedLogin, _) | (_, Kind::Account | Kind::Page) => false,
+            (Self::Trusted, _) | (_, Kind::Released) => true,
+            (_, Kind::Api) => has_token,
+        }
+    }
+}
+
 /// The settings that decide who needs a login.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Access {
     /// The name that the operator gave the listener.
     name: Option<String>,
-    requires_login: bool,
-    /// Every MQTT listener is anonymous and on loopback, so the API gives a local caller nothing new.
-    is_mqtt_open: bool,
+    local_callers: LocalCallers,
     has_public_metrics: bool,
     cors: Cors,
 }
@@ -56,7 +101,7 @@ impl Access {
     pub(crate) fn new(
         http: &HttpSettings,
         login: &LoginSettings,
-        is_mqtt_open: bool,
+        local_callers: LocalCallers,
     ) -> anyhow::Result<Self> {
         let name = match &http.address.host {
             Host::Name(name) => Some(name.clone()),
@@ -64,17 +109,21 @@ impl Access {
         };
         Ok(Self {
             name,
-            requires_login: login.requires_login,
-            is_mqtt_open,
+            local_callers,
             has_public_metrics: login.has_public_metrics,
             cors: Cors::new(&login.allowed_origins).context("dashboard.allowed-origins")?,
         })
     }
 
-    /// Judges a request without a token.
-    fn admit_anonymous(&self, request: &Parts, remote: Remote, kind: Kind) -> Result<(), Failure> {
-        let is_exempt = kind == Kind::Released || (kind == Kind::Api && self.is_mqtt_open);
-        if !is_exempt || !remote.is_local || self.requires_login {
+    /// Judges a request without a login. `has_token` is about the [`LocalToken`].
+    fn admit_local(
+        &self,
+        request: &Parts,
+        remote: Remote,
+        kind: Kind,
+        has_token: bool,
+    ) -> Result<(), Failure> {
+        if !remote.is_local || !self.local_callers.may_use(kind, has_token) {
             return Err(unauthorized(
                 "this needs a login: POST /dashboard/login, or send `Authorization: Bearer TOKEN`",
             ));
@@ -131,8 +180,13 @@ impl Access {
         if need == Need::Nothing || (self.has_public_metrics && request.uri.path() == "/metrics") {
             return Ok(None);
         }
-        let Some(credential) = credential else {
-            return self.admit_anonymous(request, remote, kind).map(|()| None);
+        let has_token = credential
+            .as_ref()
+            .is_some_and(|it| self.local_callers.is_token(it));
+        let Some(credential) = credential.filter(|_| !has_token) else {
+            return self
+                .admit_local(request, remote, kind, has_token)
+                .map(|()| None);
         };
         let identity = identify(sources, &credential).await;
         identity
@@ -251,7 +305,7 @@ async fn check_and_forward(
     let mut request = Request::from_parts(parts, body);
     DefaultBodyLimit::max(bytes_max).apply(&mut request);
     if !is_change {
-        let credential = Credential::of(request.headers());
+        let credential = user.and_then(|_| Credential::of(request.headers()));
         let response = next.run(request).await;
         let is_endless = response
             .headers()

@@ -54,12 +54,12 @@ use axum::{Json, Router};
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 
-pub(crate) use access::Access;
+pub(crate) use access::{Access, LocalCallers};
 pub use agreement::Agreement;
 pub use api_state::{ApiState, ListenerInfo};
 pub(crate) use backup_source::BackupSource;
 pub use corqtt_login::command::{first_admin_file, main as dashboard_command};
-pub use corqtt_login::{Login, LoginTask};
+pub use corqtt_login::{LocalToken, Login, LoginTask};
 pub use corqtt_metrics::maxima::Maxima;
 use error::Failure;
 pub use files::{FileCheck, Files, ReloadRequest, StartCheck};

@@ -67,7 +67,7 @@ fn access(host: Host) -> Access {
         address: Address { host, port: 8080 },
         is_named: true,
     };
-    Access::new(&http, &LoginSettings::default(), true).expect("no origins")
+    Access::new(&http, &LoginSettings::default(), LocalCallers::Trusted).expect("no origins")
 }
 
 /// The HTTP router, with fake shards behind it.
