@@ -18,9 +18,11 @@ pub struct ProtocolLevel(pub u8);
 
 impl ProtocolLevel {
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self(10);
+    pub const SUPPORTED: Self = Self(11);
     /// The level of the previous release. A node refuses peers below it, and raises a stored level to it before it serves.
     pub const MINIMUM: Self = Self(10);
+    /// The nodes share the roles and common rules of their users files.
+    pub const SHARED_ROLES: Self = Self(11);
 }
 
 /// The levels that have changed the state machine. They stay for good, because a stored log replays under the rules of its time.

@@ -3,6 +3,7 @@
 
 mod import;
 mod replica;
+mod roles;
 
 use std::collections::HashMap;
 use std::future::ready;
@@ -26,7 +27,7 @@ use super::deletions::Deletions;
 use super::edit::{BanReach, Edit, EditError, Listed, OtherUsers};
 use super::loader::{Loader, OldFile};
 use super::passwd::document::Document;
-use super::passwd::edit as file;
+use super::passwd::edit::{self as file, Entries};
 use super::password::{NewPassword, Scheme};
 use super::policy::{Client, Explanation, ListedRole};
 use super::roles::NodeRoles;
@@ -95,6 +96,11 @@ impl Admin {
             .all(|(_, loader)| loader.admits_nobody())
     }
 
+    /// Whether logins wait, since this node has yet to get the cluster's users, roles and common rules.
+    pub fn awaits_users(&self) -> bool {
+        !self.loader.has_users()
+    }
+
     /// Adds what the sources' files must agree on with those of the other nodes.
     pub fn add_compared(&self, to: &mut Compared) {
         for (key, loader) in &self.loaders {
@@ -121,7 +127,9 @@ impl Admin {
             };
             if let Some(cluster) = &cluster {
                 let names = deleted(cluster).map_err(EditError::Failed)?;
-                changes.extend(names.into_iter().map(|name| (name, None)));
+                changes
+                    .users
+                    .extend(names.into_iter().map(|name| (name, None)));
             }
             let retired = cluster.as_ref().map(all_retired).unwrap_or_default();
             Ok(super::backup::to_json(
@@ -299,7 +307,7 @@ impl Admin {
                     let loader = self.loader.clone();
                     let entry = move |document: &Document| {
                         let entry = file::apply(document, document.user(&key), edit)?;
-                        Ok([(key, entry)].into())
+                        Ok(Entries::from([(key, entry)]))
                     };
                     blocking(move || loader.change(entry)).await?;
                     None

@@ -11,12 +11,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::last_users::LastUsers;
+use super::passwd::definitions::Definitions;
 use super::passwd::document::Document;
-use super::passwd::edit::Entries;
+use super::passwd::edit::{Changes, Entries};
 use super::passwd::{self, replace};
-use super::shared_users::{Change, retired_key, user_key};
+use super::shared_users::{Change, DEFINITIONS, retired_key, user_key};
 
-const FORMAT: u32 = 1;
+/// Format 2 adds `definitions`. A backup without them has format 1.
+const FORMAT: u32 = 2;
 
 /// Not `Debug`, because it has password hashes.
 #[derive(Serialize, Deserialize)]
@@ -28,16 +30,19 @@ struct Backup {
     changes: Entries,
     /// The digests of each user's retired passwords, in hex.
     retired: BTreeMap<String, String>,
+    /// The roles and common rules that count instead of the file's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    definitions: Option<Definitions>,
 }
 
 /// The part of a backup that holds the users file.
-pub(crate) fn to_json(file: String, changes: Entries, retired: BTreeMap<String, String>) -> Value {
-    let format = FORMAT;
+pub(crate) fn to_json(file: String, changes: Changes, retired: BTreeMap<String, String>) -> Value {
     serde_json::json!(Backup {
-        format,
+        format: changes.definitions.as_ref().map_or(1, |_| FORMAT),
         file,
-        changes,
-        retired
+        changes: changes.users,
+        retired,
+        definitions: changes.definitions,
     })
 }
 
@@ -65,7 +70,7 @@ impl Restoration {
         );
         // serde's own message may quote a hash
         let backup = Backup::deserialize(backup).ok();
-        let backup = backup.filter(|parsed| parsed.format == FORMAT);
+        let backup = backup.filter(|parsed| (1..=FORMAT).contains(&parsed.format));
         let backup = backup.context("they are in the format of a later release")?;
         let source = settings.sources.sources.get(settings.sources.primary);
         let source = source.filter(|(_, config)| config.source == AuthSource::File);
@@ -95,12 +100,20 @@ impl Restoration {
         for user in present.names() {
             users.entry(user.to_owned()).or_default();
         }
-        let mut changes = users.clone();
-        changes.retain(|user, entry| base.user(user) != *entry);
+        let backed_up = backup
+            .definitions
+            .as_ref()
+            .unwrap_or_else(|| saved.definitions());
+        let definitions = restored_definitions(base.definitions(), saved.definitions(), backed_up);
+        let changes = Changes {
+            users: users.clone(),
+            definitions: Some(definitions.clone()),
+        };
+        let changes = changes.beyond(base);
         let restored = match changes.is_empty() {
             true if !takes_keys => base.clone(),
             true => present.marked_as_edited(base.clone()),
-            false => present.marked_as_edited(base.with_users(&changes)?),
+            false => present.marked_as_edited(base.with(&changes)?),
         };
         if former
             .as_ref()
@@ -113,15 +126,21 @@ impl Restoration {
         let of_retired = |(user, digests): (String, String)| {
             Some((retired_key(&user), hex::decode(digests).ok()?))
         };
+        let is_shareable = definitions.check_shareable().is_ok();
+        let of_definitions = (
+            DEFINITIONS.to_owned(),
+            Change::Definitions(definitions).encode(),
+        );
         let records = users.into_iter().map(of_user);
+        let records = records.chain(is_shareable.then_some(of_definitions));
         Ok(Self {
             keys_note: match takes_keys {
-                true => settings
-                    .cluster
-                    .as_ref()
-                    .map(|_| "are restored on this node only; copy the file to the other nodes"),
-                false => has_other_keys
-                    .then_some("differ from those at the backup, and stay as they are"),
+                true => settings.cluster.as_ref().map(|_| {
+                    "are restored; all but roles and acl only on this node, so give the other nodes the same"
+                }),
+                false => has_other_keys.then_some(
+                    "differ from those at the backup, and stay as they are; roles that the file lacks are added",
+                ),
             },
             last_users: LastUsers::new(settings),
             records: records
@@ -176,16 +195,30 @@ impl Restoration {
     }
 }
 
+/// The definitions `present` in the file stay if they are an operator's change of the `saved` file. The users need their roles.
+fn restored_definitions(
+    present: &Definitions,
+    saved: &Definitions,
+    backed_up: &Definitions,
+) -> Definitions {
+    match present == saved {
+        true => backed_up.clone(),
+        false => Definitions {
+            acl: present.acl.clone(),
+            ..present.or(backed_up)
+        },
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn format_1_is_restored_into_a_file_that_has_other_users() {
-        const FORMAT_1: &str = r##"{"format":1,"file":"users:\n  ann:\n    password: a\n  old:\n    password: o\n","changes":{"bob":{"password":"b","allow":null,"acl":[["b/#",3]]},"old":null},"retired":{"old":"000102030405060708090a0b0c0d0e0f"}}"##;
+    /// The keys of the records, the number of users, and the text that a restore gives a file with `present`.
+    fn restore(backup: &str, present: &str) -> (Vec<String>, usize, String) {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("users.yml");
-        std::fs::write(&path, "users:\n  app:\n    password: x\n").expect("written");
+        std::fs::write(&path, present).expect("written");
         let flags = [
             "--auth-way=1",
             "--auth-ds=file",
@@ -194,16 +227,40 @@ mod tests {
         ];
         let args = corqtt_settings::args::parse(flags.map(Into::into)).expect("flags");
         let settings = Settings::load(&args, []).expect("settings");
-        let backup = serde_json::from_str(FORMAT_1).expect("JSON");
+        let backup = serde_json::from_str(backup).expect("JSON");
 
         let mut restoration = Restoration::prepare(&settings, &backup).expect("prepared");
         let keys = Vec::from_iter(restoration.take_records().into_iter().map(|(key, _)| key));
+        let (count, _) = restoration.write().expect("written");
+        (keys, count, std::fs::read_to_string(&path).expect("read"))
+    }
+
+    #[test]
+    fn format_1_is_restored_into_a_file_that_has_other_users() {
+        const FORMAT_1: &str = r##"{"format":1,"file":"users:\n  ann:\n    password: a\n  old:\n    password: o\n","changes":{"bob":{"password":"b","allow":null,"acl":[["b/#",3]]},"old":null},"retired":{"old":"000102030405060708090a0b0c0d0e0f"}}"##;
+        let (keys, count, text) = restore(FORMAT_1, "users:\n  app:\n    password: x\n");
         let users = ["ann", "app", "bob", "old"].map(user_key);
-        assert_eq!(keys, [&users[..], &[retired_key("old")]].concat());
-        assert_eq!(restoration.write().expect("written").0, 2);
         assert_eq!(
-            std::fs::read_to_string(&path).expect("read"),
+            keys,
+            [&users[..], &[DEFINITIONS.to_owned(), retired_key("old")]].concat()
+        );
+        assert_eq!(count, 2);
+        assert_eq!(
+            text,
             "users:\n  \"ann\":\n    password: \"a\"\n  \"bob\":\n    password: \"b\"\n    acl:\n      \"b/#\": 3\n"
+        );
+    }
+
+    #[test]
+    fn format_2_brings_back_definitions_and_leaves_an_operators_own() {
+        const FORMAT_2: &str = r#"{"format":2,"file":"users:\n","changes":{},"retired":{},"definitions":{"roles":{"a":{"acl":{},"username_as_client_id":false,"publish_rate":1},"b":{"acl":{},"username_as_client_id":false,"publish_rate":null}},"acl":{"key":0}}}"#;
+        assert_eq!(
+            restore(FORMAT_2, "users:\n").2,
+            "users:\nroles:\n  \"a\":\n    publish-rate: 1\n  \"b\":\nacl:\n  \"key\": 0\n"
+        );
+        assert_eq!(
+            restore(FORMAT_2, "roles:\n  a:\n").2,
+            "roles:\n  a:\n  \"b\":\n"
         );
     }
 }

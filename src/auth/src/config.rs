@@ -21,7 +21,7 @@ use super::file_rules::{Warnings, read_rules};
 use super::list::List;
 use super::login_hook::LoginHook;
 use super::passwd::document::Document;
-use super::passwd::edit::{self as file, Entries};
+use super::passwd::edit::{self as file, Changes, Entries};
 use super::passwd::has_text;
 use super::password::Scheme;
 use super::roles::{Role, Roles};
@@ -127,6 +127,23 @@ impl Config {
         warnings.map(String::as_str)
     }
 
+    /// What `--check` says about a users file that a cluster shares. `settings` are those that this was read from.
+    #[must_use]
+    pub fn cluster_notes(&self, settings: &Settings) -> Vec<String> {
+        let is_shared = self.sources[self.primary].1.document.is_some();
+        let Some(cluster) = settings.cluster.as_ref().filter(|_| is_shared) else {
+            return Vec::new();
+        };
+        let path = SourceFile::path(&settings.sources.sources[self.primary].1).display();
+        let mut notes = vec![format!(
+            "{path}: the cluster shares roles and the top-level acl as it does users, once no node runs 0.7.0 and all files agree in them; from then on an edit at one member applies to all, and the file of a joining node changes neither, so edit one member's file"
+        )];
+        notes.extend(cluster.minority_start.then(|| format!(
+            "{path}: in spite of minority-start, a node that is new or has lost its raft-dir admits nobody until it has the cluster's users; start it while a majority runs"
+        )));
+        notes
+    }
+
     /// One line for `--check`.
     pub fn summary(&self) -> String {
         let all: Vec<_> = self
@@ -197,7 +214,7 @@ impl SourceFile {
         conf_dir: Option<&Path>,
         known: Option<Arc<Document>>,
     ) -> Result<Self, String> {
-        let overrides = &Entries::new();
+        let overrides = &Changes::default();
         let of_document = |document| Self::of_document(settings, conf_dir, document, overrides);
         if settings.source == AuthSource::Free {
             let mode = if settings.way == AuthWay::ClientId {
@@ -238,15 +255,24 @@ impl SourceFile {
             .ok_or(error)
     }
 
-    /// `overrides` count instead of the entries of the users file `document`.
+    /// `overrides` count instead of the contents of the users file `document`.
     pub(super) fn of_document(
         settings: &AuthSettings,
         conf_dir: Option<&Path>,
         document: Arc<Document>,
-        overrides: &Entries,
+        overrides: &Changes,
     ) -> Result<Self, String> {
-        let parsed = document.take_parsed().map_err(|error| one_line(&error))?;
-        let file = Self::of_parsed(settings, conf_dir, parsed, document.text(), overrides)?;
+        let mut parsed = document.take_parsed().map_err(|error| one_line(&error))?;
+        if let Some(definitions) = &overrides.definitions {
+            parsed = parsed.with_keys_of(definitions.parsed().map_err(|error| error.to_string())?);
+        }
+        let file = Self::of_parsed(
+            settings,
+            conf_dir,
+            parsed,
+            document.text(),
+            &overrides.users,
+        )?;
         Ok(Self {
             document: Some(document),
             ..file
@@ -513,4 +539,31 @@ fn mode_warnings(auth_mode: AuthWay, acl_mode: AuthWay, settings: &AuthSettings)
         .chain(of_rules)
         .map(str::to_owned)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_cluster_is_told_what_it_shares() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [users, conf] = ["users.yml", "corqtt.yml"].map(|name| folder.path().join(name));
+        std::fs::write(&users, "users:\n").expect("written");
+        let notes = |cluster: &str| {
+            let auth = format!(
+                "{{way: 1, datasource: file, conf-path: {}}}",
+                users.display()
+            );
+            std::fs::write(&conf, format!("auth: {auth}\n{cluster}")).expect("written");
+            let args = corqtt_settings::args::parse([format!("--conf={}", conf.display()).into()]);
+            let settings = Settings::load(&args.expect("flags"), []).expect("settings");
+            let config = Config::read(&settings).expect("files").expect("logins");
+            config.cluster_notes(&settings)
+        };
+        let cluster = "cluster:\n  members: ['127.0.0.1:7946']\n";
+        assert!(notes("").is_empty());
+        assert!(matches!(&notes(cluster)[..], [note] if note.contains("shares roles")));
+        assert!(notes(&format!("{cluster}  minority-start: true"))[1].contains("minority-start"));
+    }
 }

@@ -110,6 +110,18 @@ pub enum EditError {
     Exists,
     /// The user is not one of the tenant that the request names.
     NotInTenant(String),
+    UnknownRole(String),
+    /// The role would go, although this user has it, and others may.
+    RoleInUse {
+        role: String,
+        user: String,
+    },
+    /// The nodes' files differ, so the cluster has no record of its roles.
+    RolesNotShared,
+    /// The cluster has such a record already.
+    RolesShared,
+    /// Some member may run a release that does not share roles.
+    UpgradeUnfinished,
     /// The request has a wrong value.
     Invalid(String),
     /// The source cannot do that.
@@ -123,6 +135,11 @@ impl std::fmt::Display for EditError {
         match self {
             Self::Unknown => f.write_str("there is no such user or rule; it may have been deleted"),
             Self::Exists => f.write_str("a user of this name exists"),
+            Self::UnknownRole(role) => write!(f, "there is no role {role:?}; corqtt ctl roles lists them"),
+            Self::RoleInUse { role, user } => write!(f, "the user {user:?} needs the role {role:?}; first take it from all its users, whom corqtt ctl users lists"),
+            Self::RolesNotShared => f.write_str("the cluster does not share its roles yet, since it has not found the same on all nodes; corqtt ctl roles share --url URL chooses those of one node"),
+            Self::RolesShared => f.write_str("the cluster shares its roles already; change them with corqtt ctl roles set, or in the users file of any one node"),
+            Self::UpgradeUnfinished => f.write_str("a cluster shares its roles once all its members are upgraded; until then, edit the users file of every node"),
             Self::NotInTenant(why)
             | Self::Invalid(why)
             | Self::Unsupported(why)

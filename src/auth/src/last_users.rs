@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The broker's own copy of a users file from `init`, for when the folder is delivered again.
 //!
-//! A single broker needs it for its users. A cluster has records of those, and needs it for the keys beside `users`.
+//! A single broker needs it for its users. A cluster needs it for the keys that it does not share.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,17 +19,18 @@ const FILE_NAME: &str = "last-users.yml";
 
 pub(super) struct LastUsers(PathBuf);
 
+/// Whether `document` is an unedited file from which `last` has come.
+fn is_origin(document: &Document, last: &Document) -> bool {
+    let password = |parsed: &Document| parsed.user(FIRST_USER)?.password;
+    let is_related = last.former_checksum() == document.former_checksum()
+        || password(last).is_some() && password(last) == password(document);
+    is_related && document.is_unedited()
+}
+
 /// If `document` is an old copy of `last`, the entries that it has missed.
 fn missed(document: &Document, last: Option<&Document>) -> Entries {
-    let is_origin = |last: &&Document| {
-        let password = |parsed: &Document| parsed.user(FIRST_USER)?.password;
-        last.former_checksum() == document.former_checksum()
-            || password(last).is_some() && password(last) == password(document)
-    };
-    match last.filter(is_origin) {
-        Some(last) if document.is_unedited() => document.changes_to(last),
-        _ => Entries::new(),
-    }
+    let last = last.filter(|last| is_origin(document, last));
+    last.map_or_default(|last| document.changes_to(last))
 }
 
 impl LastUsers {
@@ -44,7 +45,14 @@ impl LastUsers {
 
     /// For a single broker: whether `document`, the users file, is an old copy.
     pub(super) fn is_old(&self, document: &Arc<Document>) -> bool {
-        document.is_unedited() && !missed(document, self.read(document).as_deref()).is_empty()
+        let is_later = |last: Arc<Document>| {
+            // the API marks the file that it changes; roles that were added by hand may be removed by hand
+            let has_other_roles =
+                !last.is_unedited() && last.definitions() != document.definitions();
+            is_origin(document, &last)
+                && (has_other_roles || !document.changes_to(&last).is_empty())
+        };
+        document.is_unedited() && self.read(document).is_some_and(is_later)
     }
 
     /// Replaces `old`, an old copy at `path`, by the last file if it would also take back keys beside `users`. Returns the new file.

@@ -74,6 +74,7 @@ pub use edit::{BanReach, Edit, EditError, Listed, OtherUsers};
 pub use loader::OldFile;
 pub use login_hook::{Authentication, Grant, Login, LoginHook};
 pub use metrics::{Metrics, StaleKeys};
+pub use passwd::definitions::RoleDefinition;
 pub use password::NewPassword;
 pub use policy::{Explanation, ListedRole};
 pub use roles::{NodeRoles, RoleOptions};

@@ -21,7 +21,7 @@ use super::edit::EditError;
 use super::last_users::LastUsers;
 use super::list::List;
 use super::passwd::document::Document;
-use super::passwd::edit::{self as file, Entries, Entry};
+use super::passwd::edit::{self as file, Changes, Entry};
 use super::passwd::replace;
 use super::service::Command;
 #[cfg(feature = "full")]
@@ -54,7 +54,7 @@ pub(super) struct Loader {
     /// For the users file that the API changes.
     last_users: Option<LastUsers>,
     reloaded: Notify,
-    /// False while the file may have users whom the cluster has changed; logins wait meanwhile.
+    /// False while the cluster may have changed what the file has; logins wait meanwhile.
     has_users: watch::Sender<bool>,
 }
 
@@ -70,8 +70,8 @@ struct InForce {
     changed_by_api: Option<(Arc<Document>, BTreeSet<String>)>,
     /// The disk has a version that was refused.
     is_refused: bool,
-    /// The users for which another entry counts than the file's.
-    overrides: Entries,
+    /// What counts instead of the file's contents.
+    overrides: Changes,
     /// `None` until this node's copy of the cluster state is current.
     #[cfg(feature = "full")]
     shared: Option<SharedUsers>,
@@ -107,7 +107,7 @@ impl Loader {
                 records: records_of(source),
                 changed_by_api: None,
                 is_refused: false,
-                overrides: Entries::new(),
+                overrides: Changes::default(),
                 #[cfg(feature = "full")]
                 shared: None,
                 is_clustered,
@@ -150,9 +150,14 @@ impl Loader {
         self.old_file.borrow().clone()
     }
 
+    /// False until the cluster's users, roles and common rules are in force.
+    pub(super) fn has_users(&self) -> bool {
+        *self.has_users.borrow()
+    }
+
     /// Whether this source is a file without users, and has no other way in.
     pub(super) fn admits_nobody(&self) -> bool {
-        self.admits_nobody.load(Relaxed) && *self.has_users.borrow()
+        self.admits_nobody.load(Relaxed) && self.has_users()
     }
 
     /// Fails if the file is empty or gone while its users are in force, since writing to it would delete them all.
@@ -173,8 +178,8 @@ impl Loader {
         self.lock().document.clone()
     }
 
-    /// The users file that is in force, and the entries that count instead of its own.
-    pub(super) fn users_file(&self) -> Option<(Arc<Document>, Entries)> {
+    /// The users file that is in force, and what counts instead of its contents.
+    pub(super) fn users_file(&self) -> Option<(Arc<Document>, Changes)> {
         let in_force = self.lock();
         Some((in_force.document.clone()?, in_force.overrides.clone()))
     }
@@ -185,7 +190,7 @@ impl Loader {
         match in_force.document.clone() {
             // not every layout of a file can be edited
             Some(document) if !in_force.overrides.is_empty() => Ok(document
-                .with_users(&in_force.overrides)
+                .with(&in_force.overrides)
                 .map_or(document, Arc::new)),
             Some(document) if in_force.is_refused => Ok(document),
             known => file::read(self.path(), known),
@@ -199,7 +204,7 @@ impl Loader {
         let seen = in_force.document.as_ref().and_then(|file| file.user(key));
         (
             seen.clone(),
-            in_force.overrides.get(key).cloned().unwrap_or(seen),
+            in_force.overrides.users.get(key).cloned().unwrap_or(seen),
         )
     }
 
@@ -235,11 +240,11 @@ impl Loader {
         result
     }
 
-    /// For a single broker: gives the users file the entries that `change` makes of it, and puts them in force.
+    /// For a single broker: writes the changes that `change` makes of the users file, and puts them in force.
     #[cfg(feature = "full")]
-    pub(super) fn change(
+    pub(super) fn change<C: Into<Changes>>(
         &self,
-        change: impl FnOnce(&Document) -> Result<Entries, EditError>,
+        change: impl FnOnce(&Document) -> Result<C, EditError>,
     ) -> Result<(), EditError> {
         self.check_users_are_in_file()
             .map_err(EditError::Unsupported)?;
@@ -251,7 +256,7 @@ impl Loader {
         {
             self.reload(None).map_err(EditError::Failed)?;
         }
-        let changed = file::change(self.path(), on_disk, change)?;
+        let changed = file::change(self.path(), on_disk, |file| change(file).map(Into::into))?;
         self.lock().changed_by_api = Some(changed);
         self.reload(None).map(drop).map_err(EditError::Failed)
     }
@@ -291,6 +296,10 @@ impl Loader {
         if !outstanding.is_empty() {
             return Ok(outstanding);
         }
+        if let (Some(why), Some(document)) = (&merged.ignored_definitions, &in_force.document) {
+            let kept = self.keep_ignored(document.text());
+            log::warn!(file:% = self.path().display(), copy:% = kept.display(); "roles or common rules of the users file are ignored: {why}");
+        }
         let written = self.write_back(in_force);
         if let (Some(document), Some(shared)) = (&in_force.document, &mut in_force.shared) {
             let is_up_to_date = in_force.overrides.is_empty();
@@ -321,7 +330,7 @@ impl Loader {
         Ok((merged, is_put_back))
     }
 
-    /// Writes the cluster's users into the file, and renews its checksum after an edit. An error asks for another attempt.
+    /// Writes the cluster's changes into the file, and renews its checksum after an edit. An error asks for another attempt.
     #[cfg(feature = "full")]
     fn write_back(&self, in_force: &mut InForce) -> Result<(), String> {
         let (Some(document), Some(shared)) = (&mut in_force.document, &mut in_force.shared) else {
@@ -332,7 +341,7 @@ impl Loader {
             true if !document.is_tracked() => return Ok(()),
             true if document.is_unedited() && document.has_unedited_keys() => return Ok(()),
             true => Ok(Document::clone(document)),
-            false => document.with_users(overrides),
+            false => document.with(overrides),
         };
         let written = renewed.map(Document::with_checksum).and_then(|new| {
             let is_written = new.text() != document.text()
@@ -340,7 +349,7 @@ impl Loader {
             Ok(is_written.then_some(new))
         });
         match written {
-            Ok(Some(written)) => (*document, *overrides) = (Arc::new(written), Entries::new()),
+            Ok(Some(written)) => (*document, *overrides) = (Arc::new(written), Changes::default()),
             _ if overrides.is_empty() => {}
             // a file with an error is brought up to date once it is mended, and holds up no change until then
             Ok(None) if in_force.is_refused => {}
@@ -389,7 +398,7 @@ impl Loader {
         in_force.requires_tenant = source.requires_tenant;
         in_force.paths.clone_from(&source.paths);
         let before = self.put_in_force(in_force, &source);
-        if *self.has_users.borrow() {
+        if self.has_users() {
             let before = Vec::from_iter(before.names());
             self.log_changed_users(
                 &before,
@@ -418,12 +427,12 @@ impl Loader {
         source: &mut SourceFile,
         mut document: Option<Arc<Document>>,
     ) -> Result<(), String> {
-        let (mut overrides, mut is_put_back) = (Entries::new(), false);
+        let (mut overrides, mut is_put_back) = (Changes::default(), false);
         let of_single_broker = self.last_users.as_ref().filter(|_| !in_force.is_clustered);
         if let (Some(document), Some(last_users)) = (&mut document, of_single_broker) {
             is_put_back = last_users.is_old(document) && self.put_back(document);
             let is_rewritten;
-            (overrides, is_rewritten) = last_users.take(self.path(), document);
+            (overrides.users, is_rewritten) = last_users.take(self.path(), document);
             self.note_old((!overrides.is_empty()).then(|| document.text()));
             if is_rewritten {
                 self.note_old(None);
@@ -481,12 +490,17 @@ impl Loader {
                 *known = Some(OldFile { path, rewritten_at });
             }
             if let Some(text) = old.filter(|_| !was_old) {
-                // in a read-only folder, the file itself stays
-                let kept = self.path().with_added_extension("ignored");
-                let kept = replace(&kept, text).map_or_else(|_| self.path(), |()| &kept);
+                let kept = self.keep_ignored(text);
                 log::warn!(file:% = self.path().display(), copy:% = kept.display(); "the users file is an old copy and is ignored; to go back to its users, add restore-users: true to the copy, and put that in its place");
             }
         });
+    }
+
+    /// Saves a version of the file before it is overwritten, and returns where it is.
+    fn keep_ignored(&self, text: &str) -> PathBuf {
+        let kept = self.path().with_added_extension("ignored");
+        // in a read-only folder, the file itself stays
+        replace(&kept, text).map_or_else(|_| self.path().to_owned(), |()| kept)
     }
 
     fn send(&self, mut source: Option<SourceFile>, list: Option<List>) {
@@ -503,7 +517,7 @@ impl Loader {
         let _ = in_force.recv();
     }
 
-    fn compile(&self, document: &Arc<Document>, overrides: &Entries) -> Result<SourceFile, String> {
+    fn compile(&self, document: &Arc<Document>, overrides: &Changes) -> Result<SourceFile, String> {
         let (conf_dir, document) = (self.conf_dir.as_deref(), document.clone());
         SourceFile::of_document(&self.settings, conf_dir, document, overrides)
     }

@@ -2,8 +2,10 @@
 //! `corqtt passwd`: adds, changes and removes the users of a users file.
 
 pub(super) mod checksum;
+pub(super) mod definitions;
 pub(super) mod document;
 pub(super) mod edit;
+mod lines;
 mod ownership;
 
 use std::ffi::OsString;

@@ -10,8 +10,8 @@ use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
 
 use crate::file_rules::{Warnings, read_rules};
 
-const USERNAME_AS_CLIENT_ID: &str = "username-as-client-id";
-const PUBLISH_RATE: &str = "publish-rate";
+pub(crate) const USERNAME_AS_CLIENT_ID: &str = "username-as-client-id";
+pub(crate) const PUBLISH_RATE: &str = "publish-rate";
 
 /// What a role sets beside its rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl Roles {
     }
 }
 
-/// The names of a cluster's nodes, each with the roles that its users file defines.
+/// The names of a cluster's nodes, each with the roles that its users file defines. Empty once the cluster shares its roles.
 #[derive(Debug, Default)]
 pub struct NodeRoles(Vec<(String, Vec<String>)>);
 
@@ -124,7 +124,7 @@ impl NodeRoles {
 }
 
 /// The block of a role's rules, and its options.
-fn split(role: Field<'_>) -> (Field<'_>, RoleOptions) {
+pub(crate) fn split(role: Field<'_>) -> (Field<'_>, RoleOptions) {
     // `acl: 3` is a rule for the topic `acl`
     if !role.has_block("acl") && !role.has_key(USERNAME_AS_CLIENT_ID) && !role.has_key(PUBLISH_RATE)
     {

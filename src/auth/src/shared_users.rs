@@ -6,8 +6,11 @@
 //! *retired*, and is not taken from a file again. A copy of a file that `init` or a node has written earlier holds no edit.
 //!
 //! No node writes a read-only file, so each change of it is the operator's, even one that goes back to an earlier version.
+//!
+//! The roles and common rules follow the same rules; see [`definitions`].
 
 mod baseline;
+pub(super) mod definitions;
 pub(super) mod imports;
 mod latest;
 mod merge;
@@ -19,17 +22,20 @@ use std::path::{Path, PathBuf};
 use corqtt_cluster::Proposer;
 
 use super::passwd::document::Document;
-use super::passwd::edit::{Entries, Entry};
+use super::passwd::edit::{Changes, Entry};
 use super::passwd::is_read_only;
 
 use baseline::{Baseline, Seen};
+use definitions::{Circumstances, SharedDefinitions, Versioned};
 use latest::Latest;
 use merge::{Ignored, Sides};
 use records::{PasswordDigest, Recorded, Retired};
 
-pub(super) use records::{CHANGE, Change, Proposal, all_retired, retired_key, user_key};
+pub(super) use records::{
+    CHANGE, Change, DEFINITIONS, Proposal, all_retired, retired_key, user_key,
+};
 
-/// Edits of one user that are remembered while the cluster has yet to learn of them.
+/// Edits of one user, or of the definitions, that are remembered while the cluster has yet to learn of them.
 const EDITS_MAX: usize = 16;
 
 /// One node's part in sharing the users.
@@ -39,6 +45,7 @@ pub(super) struct SharedUsers {
     /// `None` until the first merge of a node that has stored none.
     baseline: Option<Baseline>,
     latest: Latest,
+    definitions: SharedDefinitions,
     /// `None`: the next merge looks at every user.
     settled: Option<Settled>,
     /// The highest version that this node had put in force before this start.
@@ -61,14 +68,19 @@ struct Settled {
 /// The outcome of comparing the file with the baseline and the records.
 #[derive(Default)]
 pub(super) struct Merged {
-    /// The users for which another entry counts than the file's.
-    pub(super) overrides: Entries,
+    /// What counts instead of the file's contents.
+    pub(super) overrides: Changes,
+    /// Why some of the file's roles and common rules do not count.
+    pub(super) ignored_definitions: Option<String>,
+    /// Of their record, if there is one.
+    definitions_version: Option<u64>,
     /// The file is an old copy, whose differences from the baseline do not count.
     pub(super) is_old: bool,
     /// The users that the file adds, and those that it deletes.
     pub(super) added: Vec<String>,
     pub(super) deleted: Vec<String>,
     outstanding: Outstanding,
+    outstanding_definitions: Option<Proposal>,
     ignored: Vec<(String, Ignored)>,
 }
 
@@ -89,6 +101,7 @@ impl SharedUsers {
             baseline: Baseline::read(&baseline_path)?,
             baseline_path,
             latest: Latest::default(),
+            definitions: SharedDefinitions::open(raft_dir)?,
             settled: None,
             cluster,
             progress,
@@ -100,9 +113,8 @@ impl SharedUsers {
 
     /// Compares `file`, the users file at `path`, with the baseline and the records.
     pub(super) fn merge(&mut self, path: &Path, file: &Document) -> Result<Merged, String> {
-        let news = self.latest.update(&self.cluster)?;
-        self.settled
-            .take_if(|_| news.is_none() || file.text().is_empty());
+        self.settled.take_if(|_| file.text().is_empty());
+        let definitions = self.read_records()?;
         let recorded = self.latest.users();
         let is_read_only = is_read_only(path);
         let written_up_to = if is_read_only { 0 } else { self.progress };
@@ -112,9 +124,7 @@ impl SharedUsers {
         let names: BTreeSet<String> = match &mut self.settled {
             Some(settled) => {
                 let edited = settled.file.changes_to(file).into_keys();
-                settled
-                    .unsettled
-                    .extend(news.into_iter().flatten().chain(edited));
+                settled.unsettled.extend(edited);
                 settled.unsettled.clone()
             }
             None => {
@@ -122,8 +132,12 @@ impl SharedUsers {
                 names.chain(baseline.names()).map(Into::into).collect()
             }
         };
+        let differs = |name: &String| !merge::is_same(&file.user(name), baseline.entry(name));
+        let is_outdated = |record| self.definitions.is_outdated(file, record);
         let mut merged = Merged {
-            is_old: !is_read_only && is_old_copy(file, &names, baseline, recorded, &self.cluster),
+            is_old: !is_read_only
+                && (names.iter().any(differs) || definitions.as_ref().is_some_and(is_outdated))
+                && is_copy(file, baseline, recorded, &self.cluster),
             ..Merged::default()
         };
         for name in names {
@@ -165,7 +179,10 @@ impl SharedUsers {
                 seen.version = version;
             }
             if !merge::is_same(&outcome.entry, &written) {
-                merged.overrides.insert(name.clone(), outcome.entry.clone());
+                merged
+                    .overrides
+                    .users
+                    .insert(name.clone(), outcome.entry.clone());
             }
             merged
                 .ignored
@@ -198,11 +215,59 @@ impl SharedUsers {
                 edits.push_back(edit);
             }
         }
+        if let Some(record) = definitions {
+            self.merge_definitions(file, record, is_read_only, &mut merged);
+        }
         Ok(merged)
+    }
+
+    /// Updates the copy of the cluster's users, and returns the definitions of the same moment, which have those users' roles.
+    fn read_records(&mut self) -> Result<Option<Versioned>, String> {
+        loop {
+            let before = definitions::recorded(&self.cluster)?;
+            match (self.latest.update(&self.cluster)?, &mut self.settled) {
+                (Some(news), Some(settled)) => settled.unsettled.extend(news),
+                _ => self.settled = None,
+            }
+            let version = self.cluster.record(DEFINITIONS).map(|it| it.version);
+            if version == before.as_ref().map(|it| it.version) {
+                return Ok(before);
+            }
+        }
+    }
+
+    fn merge_definitions(
+        &mut self,
+        file: &Document,
+        record: Versioned,
+        is_read_only: bool,
+        merged: &mut Merged,
+    ) {
+        let how = Circumstances {
+            is_old_copy: merged.is_old,
+            is_read_only,
+            has_outstanding_users: !merged.outstanding.is_empty(),
+        };
+        let outcome = self.definitions.merge(file, record, how);
+        let Versioned {
+            definitions,
+            version,
+        } = outcome.merged;
+        merged.overrides.definitions = Some(definitions).filter(|it| it != file.definitions());
+        merged.definitions_version = Some(version);
+        merged.ignored_definitions = outcome.ignored;
+        merged.outstanding_definitions = outcome.proposal;
     }
 
     /// The records that `merged` calls for.
     pub(super) fn outstanding(&mut self, merged: &mut Merged) -> Outstanding {
+        // no user is recorded before its role is
+        if let Some(definitions) = merged.outstanding_definitions.take() {
+            return Outstanding {
+                changes: vec![definitions],
+                ..Outstanding::default()
+            };
+        }
         let mut outstanding = std::mem::take(&mut merged.outstanding);
         self.retiring.retain(|name, passwords| {
             let proposal = Retired::of(&self.cluster, name).with(passwords);
@@ -231,6 +296,9 @@ impl SharedUsers {
         {
             return baseline.write(&self.baseline_path);
         }
+        if let Some(version) = merged.definitions_version {
+            self.definitions.set_baseline(file, version)?;
+        }
         let recorded = self.latest.users();
         match (self.settled.take(), &mut self.baseline) {
             (Some(settled), _) if settled.unsettled.is_empty() => {}
@@ -245,7 +313,7 @@ impl SharedUsers {
                 baseline.write(&self.baseline_path)?;
             }
         }
-        let overridden = merged.overrides.keys().filter(|_| !is_up_to_date);
+        let overridden = merged.overrides.users.keys().filter(|_| !is_up_to_date);
         self.settled = Some(Settled {
             file: file.clone(),
             unsettled: overridden.cloned().collect(),
@@ -253,9 +321,9 @@ impl SharedUsers {
         Ok(())
     }
 
-    pub(super) fn warn_of_outdated_file(&mut self, overrides: &Entries, error: &anyhow::Error) {
+    pub(super) fn warn_of_outdated_file(&mut self, overrides: &Changes, error: &anyhow::Error) {
         if !std::mem::replace(&mut self.has_warned_of_file, true) {
-            log::warn!(users = overrides.len(); "the users file lacks changes from other nodes, which are in force all the same: {error:#}");
+            log::warn!(users = overrides.users.len(); "the users file lacks changes from other nodes, which are in force all the same: {error:#}");
         }
     }
 }
@@ -279,16 +347,19 @@ pub(super) fn deleted(cluster: &Proposer) -> Result<Vec<String>, String> {
     Ok(users.into_keys().collect())
 }
 
-/// Whether `file` differs from the baseline in one of `names`, although nobody has edited it. A file of another cluster, none of
-/// whose passwords is known here, is no copy.
-fn is_old_copy(
+/// Whether a node has had the cluster's users in force, with this Raft directory.
+pub(super) fn has_baseline(raft_dir: &Path) -> bool {
+    raft_dir.join(baseline::FILE_NAME).exists()
+}
+
+/// Whether the users of `file` are as `init` or a node has written them. A file of another cluster, none of whose passwords is
+/// known here, is no copy.
+fn is_copy(
     file: &Document,
-    names: &BTreeSet<String>,
     baseline: &Baseline,
     recorded: &BTreeMap<String, Recorded>,
     cluster: &Proposer,
 ) -> bool {
-    let differs = |name: &String| !merge::is_same(&file.user(name), baseline.entry(name));
     let mut passwords = file
         .users()
         .filter_map(|(name, user)| Some((name, user.password?)))
@@ -300,7 +371,5 @@ fn is_old_copy(
             .contains(&Some(stored.as_str()))
             || Retired::of(cluster, name).has(&stored)
     };
-    names.iter().any(differs)
-        && file.is_unedited()
-        && (passwords.peek().is_none() || passwords.any(is_known))
+    file.is_unedited() && (passwords.peek().is_none() || passwords.any(is_known))
 }

@@ -16,6 +16,7 @@ mod output;
 mod outputs;
 mod prune;
 mod receivers;
+mod roles;
 mod status;
 mod tenants;
 mod trace;
@@ -115,6 +116,7 @@ fn run_at_broker(ctl: &mut Context, command: Command) -> anyhow::Result<()> {
         }
         Command::Delayed(order) => delayed::run(ctl, &order),
         Command::Users { command } => access::users(ctl, command),
+        Command::Roles { command } => roles::run(ctl, command),
         Command::Tenants { command } => tenants::run(ctl, command),
         Command::Drain { node, undo } => cluster::drain(ctl, &node, undo),
         Command::Remove {

@@ -94,6 +94,20 @@ impl Parsed {
         })
     }
 
+    /// This file with the top-level keys of `other` in place of its own.
+    #[must_use]
+    pub fn with_keys_of(mut self, other: Self) -> Self {
+        let pairs = |content| match content {
+            Content::Map(pairs) => pairs,
+            _ => Vec::new(),
+        };
+        let (mut all, new) = (pairs(self.root.content), pairs(other.root.content));
+        all.retain(|(key, _)| new.iter().all(|(other, _)| other != key));
+        all.extend(new);
+        self.root.content = Content::Map(all);
+        self
+    }
+
     /// As [`parse_with`].
     ///
     /// # Errors

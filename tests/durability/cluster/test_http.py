@@ -40,7 +40,7 @@ def test_clients_of_all_nodes_are_counted(cluster, worlds):
 def test_a_new_cluster_has_its_protocol_level_before_the_first_client(tmp_path):
     founder = Cluster(1, directory=tmp_path, at_once=True, level="info")
     try:
-        assert founder.nodes[0].metric("corqtt_cluster_protocol_level") == 10
+        assert founder.nodes[0].metric("corqtt_cluster_protocol_level") == 11
     finally:
         founder.stop()
     assert "protocol level raised" not in founder.nodes[0].log_tail(100)

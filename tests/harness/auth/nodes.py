@@ -7,13 +7,15 @@ from concurrent.futures import ThreadPoolExecutor
 from harness import V5, Deadline, unique
 from harness.auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, SOURCE
 from harness.auth.sources import passwd
+from harness.backup import url
 from harness.cluster import Cluster
+from harness.ctl import Ctl
 from harness.faults.keeping import READY_SECONDS
 from harness.login import bearer, dashboard_command
 from harness.sessions import UNAVAILABLE, asking
 from harness.waiting import await_fact
 
-USERS = "/api/v1/auth/users"
+USERS, ROLES = "/api/v1/auth/users", "/api/v1/auth/roles"
 
 
 class Nodes:
@@ -65,6 +67,10 @@ class Nodes:
     def api(self, place=0):
         return bearer(self[place], self._token)
 
+    def ctl(self, place):
+        (token_file := self._directory / "token").write_text(self._token)
+        return Ctl(self._directory, url(self[place]), "--token-file", token_file)
+
     def passwd(self, place, *arguments, **options):
         done = passwd(self.file(place), *arguments, **options)
         assert done.returncode == 0, done.stderr
@@ -89,6 +95,14 @@ class Nodes:
         with contextlib.closing(wire):
             assert connack.reason in (ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED), connack
             return connack.reason == ACCEPTED
+
+    def writable(self, place, name, password, topics):
+        """Those of the topics to which the user may publish; None if the login is refused."""
+        wire, connack = self.connect(place, name, password, unique("c"), clean=True, block=None)
+        with contextlib.closing(wire):
+            if connack.reason != ACCEPTED:
+                return None
+            return [topic for topic in topics if wire.publish(topic, qos=1).reason != NOT_AUTHORIZED]
 
     def await_all(self, name, password, *, admit):
         for place in range(len(self.cluster.nodes)):

@@ -308,5 +308,5 @@ def test_bash_completes_each_command_of_the_manual(tmp_path):
     offered = subprocess.run(["bash"], input=script, capture_output=True, text=True, check=True).stdout.split()
     documented = set(re.findall(r"(?m)^\| `([a-z-]+)`", (ROOT / "docs/reference/commands.md").read_text()))
     commands = {word for word in offered if not word.startswith("-")} - {"help", "completion"}
-    assert len(commands) == 30
+    assert len(commands) == 31
     assert commands <= documented

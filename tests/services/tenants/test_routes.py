@@ -62,6 +62,7 @@ CALLS = {
     **dict.fromkeys(f"DELETE /api/v1/{path}" for path in ("node/{name}", "cluster/peers/{name}", "cluster/rebalance")),
     "DELETE /api/v1/cluster/backlogs/{name}": None,
     "DELETE /api/v1/outputs/{name}": None,
+    **dict.fromkeys(("PUT /api/v1/auth/roles/{name}", "DELETE /api/v1/auth/roles/{name}", "POST /api/v1/auth/share")),
 }
 # they concern the caller's own login
 OF_CALLER = {f"POST /dashboard/{path}" for path in ("login", "logout", "profile/password")}

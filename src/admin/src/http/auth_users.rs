@@ -5,6 +5,8 @@
     reason = "utoipa's `params` expands to qualified paths"
 )]
 
+mod roles;
+
 use std::sync::Arc;
 
 use axum::Json;
@@ -35,7 +37,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()
         .routes(routes!(source))
         .routes(routes!(common_rules))
-        .routes(routes!(roles))
+        .merge(roles::routes())
         .routes(routes!(import))
         .routes(routes!(check_by_query, check_by_body))
         .routes(routes!(users, put_user))
@@ -106,15 +108,6 @@ struct ChangedMqttUser {
 }
 
 #[derive(Serialize, ToSchema)]
-struct MqttRole {
-    name: String,
-    acl: Vec<AclRule>,
-    username_as_client_id: bool,
-    /// Publishes per second in place of `mqtt.limits.publish-rate`; 0 is no limit.
-    publish_rate: Option<u32>,
-}
-
-#[derive(Serialize, ToSchema)]
 struct ImportedMqttUsers {
     added: usize,
 }
@@ -159,8 +152,15 @@ struct AclDecision {
 
 impl From<EditError> for Failure {
     fn from(error: EditError) -> Self {
+        let conflict = |code| Self::new(StatusCode::CONFLICT, code, error.to_string());
         match error {
-            EditError::Unknown | EditError::NotInTenant(_) => Self::not_found(error.to_string()),
+            EditError::Unknown | EditError::UnknownRole(_) | EditError::NotInTenant(_) => {
+                Self::not_found(error.to_string())
+            }
+            EditError::RoleInUse { .. } => conflict("role in use"),
+            EditError::RolesNotShared => conflict("roles not shared"),
+            EditError::RolesShared => conflict("roles shared"),
+            EditError::UpgradeUnfinished => conflict("upgrade unfinished"),
             EditError::Exists => exists(error.to_string()),
             EditError::Invalid(why) => Self::bad_request(why),
             EditError::Unsupported(why) => Self::conflict(why),
@@ -364,19 +364,6 @@ async fn import(Scoped(sources): Scoped, table: Bytes) -> Answer<ImportedMqttUse
         .await?;
     log::info!(users = added; "MQTT users imported");
     Ok(Json(ImportedMqttUsers { added }))
-}
-
-/// The roles in this node's users file, or in its file for tokens.
-#[utoipa::path(get, path = "/api/v1/auth/roles", tag = "auth", responses((status = OK, body = Vec<MqttRole>)))]
-async fn roles(State(sources): Shared) -> Answer<Vec<MqttRole>> {
-    let roles = admin(&sources)?.roles().await?.into_iter();
-    let roles = roles.map(|(name, rules, options)| MqttRole {
-        name,
-        acl: sorted(rules).0,
-        username_as_client_id: options.username_as_client_id,
-        publish_rate: options.publish_rate,
-    });
-    Ok(Json(roles.collect()))
 }
 
 /// Changes a user's password or roles, or whether the user is allowed. A new password or a forbidden user disconnects its clients.

@@ -19,6 +19,7 @@ pub(super) const HEALTH: &str = "/healthz";
 const SHUTTING_DOWN: &str = "the broker is shutting down; send new clients elsewhere";
 const AWAITS_STORE: &str =
     "it waits for the copies of its store, which /api/v1/cluster/stores lists";
+const AWAITS_USERS: &str = "this node has not got the cluster's users, roles and common rules yet; if that lasts, see its log";
 const AWAITS_KEYS: &str = "this node has no keys to verify tokens with; corqtt ctl status says if its identity provider fails";
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -70,6 +71,9 @@ async fn ready(State(sources): Shared, RawQuery(query): RawQuery) -> Answer<Valu
     sources.queries.snapshot().await?;
     let status = sources.cluster.as_ref().map(Proposer::status);
     let readiness = status.as_ref().map(cluster_readiness).transpose()?;
+    if (sources.auth_admin.as_ref()).is_some_and(|auth| auth.awaits_users()) {
+        return Err(Failure::unavailable("not ready", AWAITS_USERS));
+    }
     if sources.api.declared_groups().next().is_some() {
         sources.shards.await_declared().await?;
     }

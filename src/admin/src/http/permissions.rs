@@ -67,6 +67,8 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/auth/acl",                    Read,       Api),
         ("POST",        "/api/v1/auth/import",                 Admin,      Api),
         ("GET",         "/api/v1/auth/roles",                  Read,       Api),
+        ("PUT DELETE",  "/api/v1/auth/roles/{}",               Admin,      Api),
+        ("POST",        "/api/v1/auth/share",                  Admin,      Api),
         ("GET",         "/api/v1/auth/source",                 Read,       Api),
         ("GET",         "/api/v1/auth/check",                  Read,       Api),
         ("POST",        "/api/v1/auth/check",                  Admin,      Api),

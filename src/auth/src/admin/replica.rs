@@ -19,7 +19,9 @@ use super::Admin;
 use crate::edit::{Edit, EditError};
 use crate::loader::Loader;
 use crate::passwd::edit::{self as file, Entries};
-use crate::shared_users::{CHANGE, Change, Proposal, SharedUsers, imports, user_key};
+use crate::shared_users::{
+    CHANGE, Change, DEFINITIONS, Proposal, SharedUsers, has_baseline, imports, user_key,
+};
 
 /// Records that name changed keys of a server. Keys share them, so that their number is bounded.
 const SLOTS: u64 = 4096;
@@ -27,9 +29,9 @@ const SLOTS: u64 = 4096;
 const SPREAD_MAX: Duration = Duration::from_secs(10);
 /// An import waits this much longer for each of its users, whom every node has to merge and write.
 const SPREAD_PER_USER: Duration = Duration::from_micros(200);
-const RETRY: Duration = Duration::from_millis(500);
+pub(super) const RETRY: Duration = Duration::from_millis(500);
 /// Attempts while other nodes change the same record.
-const TRIES: usize = 8;
+pub(super) const TRIES: usize = 8;
 /// Records that are proposed at a time, when a file has many edits.
 const PROPOSING_MAX: usize = 64;
 /// Between two looks at whether a starting node has its lease. Logins wait meanwhile.
@@ -55,7 +57,7 @@ fn progress(cluster: &Proposer, node: NodeId) -> u64 {
         .map_or(0, u64::from_be_bytes)
 }
 
-fn version_of(cluster: &Proposer, key: &str) -> u64 {
+pub(super) fn version_of(cluster: &Proposer, key: &str) -> u64 {
     cluster.record(key).map_or(0, |record| record.version)
 }
 
@@ -71,7 +73,8 @@ pub(super) async fn edit_file(
     for _ in 0..TRIES {
         cluster.catch_up().await?;
         let replaces = version_of(cluster, &record);
-        let latest = replaces.max(version_of(cluster, imports::LIST));
+        let others = [imports::LIST, DEFINITIONS].map(|key| version_of(cluster, key));
+        let latest = others.into_iter().fold(replaces, u64::max);
         await_nodes(cluster, latest, SPREAD_MAX, |node| node == cluster.me()).await?;
         let (loader, path, name, edit) = (loader.clone(), path.clone(), key.clone(), edit.clone());
         let entry = blocking(move || {
@@ -214,7 +217,7 @@ async fn await_nodes(
     timeout(limit, all_have_it).await.map_err(|_| {
         let nodes = behind().join(", ");
         EditError::Failed(format!(
-            "a stored change of this user is not in force on {nodes} yet; see the log there"
+            "a stored change of users or roles is not in force on {nodes} yet; see the log there"
         ))
     })
 }
@@ -238,6 +241,8 @@ impl Admin {
         self.await_lease(&cluster).await;
         let mut records = cluster.watch_records();
         retry(|| self.share_users(&cluster)).await;
+        let (admin, agreeing) = (self.clone(), cluster.clone());
+        tokio::spawn(async move { admin.agree_on_definitions(&agreeing).await });
         loop {
             retry(|| self.apply_changes(&cluster)).await;
             let has_changes = async {
@@ -259,8 +264,10 @@ impl Admin {
     /// After a start, Raft replays records that are long outdated.
     async fn await_lease(&self, cluster: &Proposer) {
         let began = Instant::now();
+        // the file of a new or replaced node may lack a whole fleet, which it would refuse for good
+        let may_trust_file = self.minority_start && has_baseline(&self.raft_dir);
         while !cluster.status().is_current() {
-            if self.minority_start && began.elapsed() >= CUT_OFF_AFTER {
+            if may_trust_file && began.elapsed() >= CUT_OFF_AFTER {
                 self.loader.trust_file();
             }
             sleep(LEASE_POLL).await;

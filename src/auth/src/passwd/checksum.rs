@@ -4,8 +4,8 @@
 //! Such a file has a comment with the checksum of its users. The users alone would not do: deleting the user who was added last
 //! also gives an earlier state. Every edit therefore gets a new checksum, or marks the comment as edited.
 
-use corqtt_settings::side_file;
 use ring::digest::{SHA256, digest};
+use serde_json::Value;
 
 use super::document::{Document, User};
 
@@ -66,11 +66,8 @@ impl Document {
 
     /// Of the keys beside `users`, such as the top-level `acl`. `None`: there are none.
     pub(crate) fn keys_checksum(&self) -> Option<String> {
-        let tree = side_file::tree(&side_file::without_users(self.text()));
-        let mut tree = tree.or_else(|| side_file::tree(self.text()))?;
-        let keys = tree.as_object_mut()?;
-        keys.remove("users");
-        (!keys.is_empty()).then(|| checksum_of(tree.to_string().as_bytes()))
+        let keys = self.keys().filter(|keys| !keys.is_empty())?;
+        Some(checksum_of(Value::Object(keys).to_string().as_bytes()))
     }
 
     /// Whether the keys beside `users` are as `init` or the broker has written them.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Edits the text of a users file. Only the lines of one user change, and their comments move above them.
+//! Edits the text of a users file. Only the lines of one user or role change, and their comments move above them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -13,6 +13,8 @@ use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::definitions::{Definitions, Layout};
+use super::lines::{self, Replacement, extent, indentation, lines_from};
 use crate::file_rules::{ACCESS, read_access};
 use crate::password::Scheme;
 
@@ -129,8 +131,8 @@ struct Contents {
     scheme: Scheme,
     /// In the order of their names.
     slots: Vec<Slot>,
-    /// The names under `roles`.
-    roles: BTreeSet<String>,
+    definitions: Definitions,
+    layout: Layout,
     /// Whether a user needs rules of its own to use a topic.
     needs_own_rules: bool,
     restores_users: bool,
@@ -156,16 +158,13 @@ impl Contents {
         let scheme = Scheme::read(root, Scheme::Auto);
         let mut users = root.take("users").entries();
         users.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let (definitions, layout) = Definitions::read(root);
         let contents = Self {
             scheme,
             slots: users.into_iter().map(slot).collect(),
-            roles: root
-                .take("roles")
-                .entries()
-                .into_iter()
-                .map(|(name, _)| name)
-                .collect(),
-            needs_own_rules: root.take("acl").entries().is_empty() && checks_rules,
+            needs_own_rules: definitions.acl.is_empty() && checks_rules,
+            definitions,
+            layout,
             restores_users: root.take("restore-users").bool().unwrap_or(false),
         };
         // not edited here; any other key shows that this is not a users file
@@ -233,6 +232,10 @@ impl Document {
         &self.contents.scheme
     }
 
+    pub(crate) fn definitions(&self) -> &Definitions {
+        &self.contents.definitions
+    }
+
     /// In order.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.contents.slots.iter().map(|slot| &*slot.name)
@@ -265,11 +268,11 @@ impl Document {
 
     /// Fails for a role that the file does not define.
     pub(crate) fn check_roles(&self, roles: &[String]) -> Result<(), String> {
-        let known = &self.contents.roles;
-        let Some(role) = roles.iter().find(|role| !known.contains(*role)) else {
+        let known = &self.definitions().roles;
+        let Some(role) = roles.iter().find(|role| !known.contains_key(*role)) else {
             return Ok(());
         };
-        let others = Vec::from_iter(known.iter().map(String::as_str)).join(", ");
+        let others = Vec::from_iter(known.keys().map(String::as_str)).join(", ");
         Err(match others.as_str() {
             "" => format!("there is no role {role:?}; define it under roles in the users file"),
             _ => format!("there is no role {role:?}; the users file has {others:.300}"),
@@ -278,7 +281,7 @@ impl Document {
 
     /// The file with these comments in its first lines, and with no others that have their prefixes. `None` only removes.
     pub(super) fn with_comments(self, comments: &[(&str, Option<&str>)]) -> Self {
-        let line_end = self.line_end();
+        let line_end = lines::line_end(&self.text);
         let line =
             |&(prefix, value): &(&str, Option<&str>)| Some([prefix, value?, line_end].concat());
         let mut text = String::from_iter(comments.iter().filter_map(line));
@@ -306,20 +309,48 @@ impl Document {
         }
     }
 
-    fn line_end(&self) -> &'static str {
-        if self.text.contains("\r\n") {
-            "\r\n"
-        } else {
-            "\n"
-        }
-    }
-
     /// Fails if the file would become too large to be read again with these entries.
     pub(crate) fn check_room(
         &self,
         entries: &BTreeMap<String, Option<User>>,
     ) -> anyhow::Result<()> {
         self.edit(entries).map(drop)
+    }
+
+    /// The file with these roles and common rules.
+    ///
+    /// # Errors
+    /// The layout is one that cannot be edited by lines, such as JSON.
+    pub(crate) fn with_definitions(&self, wanted: &Definitions) -> anyhow::Result<Self> {
+        let text = (self.definitions()).edit(self.text(), &self.contents.layout, wanted);
+        self.check_size(&text)?;
+        let other_keys = |document: &Self| {
+            let mut keys = document.keys()?;
+            keys.retain(|key, _| key != "acl" && key != "roles");
+            Some(keys)
+        };
+        let is_as_intended = |edited: &Self| {
+            edited.definitions() == wanted
+                && self.changes_to(edited).is_empty()
+                && other_keys(self).unwrap_or_default() == other_keys(edited).unwrap_or_default()
+        };
+        let edited = Self::parse(&self.name, text).ok();
+        edited.filter(is_as_intended).with_context(|| {
+            format!(
+                "cannot edit {}: begin `roles:` and `acl:` on lines of their own; edit a role with a YAML anchor by hand",
+                self.name
+            )
+        })
+    }
+
+    /// The keys beside `users`, with their values.
+    pub(super) fn keys(&self) -> Option<serde_json::Map<String, Value>> {
+        let tree = side_file::tree(&side_file::without_users(self.text()));
+        let Value::Object(mut keys) = tree.or_else(|| side_file::tree(self.text()))? else {
+            return None;
+        };
+        keys.remove("users");
+        Some(keys)
     }
 
     /// The file in which each of these names has its entry, or none.
@@ -347,9 +378,7 @@ impl Document {
 
     /// The new text, and whether each user has lines of its own.
     fn edit(&self, entries: &BTreeMap<String, Option<User>>) -> anyhow::Result<(String, bool)> {
-        let (old, line_end) = (self.text(), self.line_end());
-        let starts = Vec::from_iter(lines_from(old, 0).map(|(bytes, _)| bytes.start));
-        // the parser also takes a lone CR for a line end, and so may count more lines
+        let (old, starts) = (self.text(), lines::starts(self.text()));
         let offset = |slot: &Slot| starts.get(slot.line).copied().unwrap_or(old.len());
         let firsts = || self.contents.slots.iter().map(offset);
         // an entry at the margin shares its line with `users:` or with other keys
@@ -359,80 +388,29 @@ impl Document {
             (indentation(&old[last..]), extent(old, last).end)
         } else {
             let (replaced, heading) = users_heading(old);
-            changes.push((replaced.clone(), heading + line_end));
+            changes.push(Replacement(replaced.clone(), heading));
             (2, replaced.end)
         };
         let indent = " ".repeat(indent);
         for (name, user) in entries {
             let slot = self.slot(name);
             let replaced = slot.map_or(end..end, |slot| extent(old, offset(slot)));
-            let mut new = String::new();
-            if let Some(user) = user {
-                let comments = old[replaced.clone()].lines().filter_map(comment_of);
-                let comments = comments.map(|comment| format!("{indent}{comment}"));
-                let lines = comments.chain(user.lines(name, &indent));
-                new.extend(lines.map(|line| line + line_end));
-            }
-            changes.push((replaced, new));
+            let new = user.as_ref().map(|user| user.lines(name, &indent));
+            changes.push(Replacement::new(old, replaced, &indent, new));
         }
-        changes.sort_by_key(|(replaced, _)| replaced.start);
-        changes.push((old.len()..old.len(), String::new()));
-        let added_bytes: usize = changes.iter().map(|(_, new)| new.len()).sum();
-        let (mut text, mut copied) = (String::with_capacity(old.len() + added_bytes), 0);
-        for (replaced, new) in changes {
-            // entries that share a line overlap; the caller refuses that layout
-            let kept = &old[copied..replaced.start.max(copied)];
-            let is_open = !kept.is_empty() && !kept.ends_with('\n');
-            text.extend([kept, if is_open { line_end } else { "" }, &new]);
-            copied = replaced.end.max(copied);
-        }
+        let text = lines::replace(old, changes);
+        self.check_size(&text)?;
+        Ok((text, has_lines))
+    }
+
+    fn check_size(&self, text: &str) -> anyhow::Result<()> {
         ensure!(
             text.len() as u64 + COMMENTS_BYTES_MAX <= side_file::FILE_BYTES_MAX,
             "{} would grow beyond 64 MiB; keep so many users in Redis or an SQL database",
             self.name
         );
-        Ok((text, has_lines))
+        Ok(())
     }
-}
-
-/// The lines from the offset `start` on, each with its bytes and its line end.
-fn lines_from(text: &str, mut start: usize) -> impl Iterator<Item = (Range<usize>, &str)> {
-    text[start..].split_inclusive('\n').map(move |line| {
-        start += line.len();
-        (start - line.len()..start, line)
-    })
-}
-
-fn indentation(line: &str) -> usize {
-    line.len() - line.trim_start_matches(' ').len()
-}
-
-/// The comment at the end of a line, with its `#`.
-fn comment_of(line: &str) -> Option<&str> {
-    let (mut quote, mut previous, mut is_escaped) = (None, ' ', false);
-    for (at, sign) in line.char_indices() {
-        match (quote, sign) {
-            (None, '#') if previous.is_whitespace() => return Some(&line[at..]),
-            // the last of these doubles a single quote
-            (None, '"' | '\'') if " \t[{,:'".contains(previous) => quote = Some(sign),
-            (Some(open), _) if open == sign && !is_escaped => quote = None,
-            _ => {}
-        }
-        is_escaped = quote == Some('"') && sign == '\\' && !is_escaped;
-        previous = sign;
-    }
-    None
-}
-
-/// The bytes of the entry whose first line begins at the offset `first`. Comments behind it belong to the next entry.
-fn extent(text: &str, first: usize) -> Range<usize> {
-    let (mut lines, indent) = (lines_from(text, first), indentation(&text[first..]));
-    let end = lines.next().map_or(first, |(bytes, _)| bytes.end);
-    let below = lines.filter(|(_, line)| !line.trim().is_empty() && !line.trim().starts_with('#'));
-    let last = below
-        .take_while(|(_, line)| indentation(line) > indent)
-        .last();
-    first..last.map_or(end, |(bytes, _)| bytes.end)
 }
 
 /// The line that makes `users:` the head of a block, and the bytes that it replaces.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use corqtt_settings::side_file;
 
+use super::definitions::Definitions;
 use super::document::{Document, User};
 use super::{check_folder, has_text, lock, replace};
 use crate::edit::{Edit, EditError, Listed};
@@ -15,6 +16,51 @@ use crate::edit::{Edit, EditError, Listed};
 /// What a file has under a key; `None` if it has nothing.
 pub(crate) type Entry = Option<User>;
 pub(crate) type Entries = BTreeMap<String, Entry>;
+
+/// What counts instead of the contents of a file, or is to be written into it.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Changes {
+    pub(crate) users: Entries,
+    pub(crate) definitions: Option<Definitions>,
+}
+
+impl Changes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.users.is_empty() && self.definitions.is_none()
+    }
+
+    /// Without what `document` has already.
+    pub(crate) fn beyond(mut self, document: &Document) -> Self {
+        self.users
+            .retain(|name, entry| document.user(name) != *entry);
+        self.definitions
+            .take_if(|own| own == document.definitions());
+        self
+    }
+}
+
+impl Document {
+    /// The file after these changes.
+    pub(crate) fn with(&self, changes: &Changes) -> anyhow::Result<Self> {
+        let edited = match changes.users.is_empty() {
+            true => self.clone(),
+            false => self.with_users(&changes.users)?,
+        };
+        match &changes.definitions {
+            Some(wanted) => edited.with_definitions(wanted),
+            None => Ok(edited),
+        }
+    }
+}
+
+impl From<Entries> for Changes {
+    fn from(users: Entries) -> Self {
+        Self {
+            users,
+            definitions: None,
+        }
+    }
+}
 
 /// `text`, the file at `path`. It is not parsed again if it is that of `known`.
 pub(crate) fn parse(
@@ -84,25 +130,24 @@ pub(crate) fn edited(
     written.map(|_| entry).map_err(|error| unsupported(&error))
 }
 
-/// Gives the file the entries that `change` makes of it, in one write. Returns the new file, and the names of those entries.
+/// Writes the changes that `change` makes of the file, at once. Returns the new file, and the names of the changed users.
 pub(crate) fn change(
     path: &Path,
     known: Option<Arc<Document>>,
-    change: impl FnOnce(&Document) -> Result<Entries, EditError>,
+    change: impl FnOnce(&Document) -> Result<Changes, EditError>,
 ) -> Result<(Arc<Document>, BTreeSet<String>), EditError> {
     let failed =
         |error| EditError::Unsupported(format!("cannot write {}: {error}", path.display()));
     let _lock = lock(path).map_err(failed)?;
     let document = read(path, known).map_err(|error| unsupported(&error))?;
-    let mut entries = change(&document)?;
-    entries.retain(|name, entry| document.user(name) != *entry);
-    if entries.is_empty() {
+    let changes = change(&document)?.beyond(&document);
+    if changes.is_empty() {
         return Ok((document, BTreeSet::new()));
     }
-    let edited = document.with_users(&entries);
+    let edited = document.with(&changes);
     let edited = document.marked_as_edited(edited.map_err(|error| unsupported(&error))?);
     replace(path, edited.text()).map_err(failed)?;
-    Ok((Arc::new(edited), entries.into_keys().collect()))
+    Ok((Arc::new(edited), changes.users.into_keys().collect()))
 }
 
 /// An entry of `document` after `edit`.

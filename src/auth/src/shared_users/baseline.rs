@@ -6,12 +6,13 @@ use std::io;
 use std::path::Path;
 
 use corqtt_port::integrity::{matches_checksum, with_checksum};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::records::Recorded;
 use crate::passwd::document::Document;
 use crate::passwd::edit::Entry;
-use crate::passwd::replace;
+use crate::passwd::{has_text, replace};
 
 /// In the Raft directory, because the versions mean nothing in another cluster.
 pub(super) const FILE_NAME: &str = "users-seen.json";
@@ -19,7 +20,6 @@ const FORMAT: u32 = 1;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Baseline {
-    format: u32,
     users: BTreeMap<String, Seen>,
 }
 
@@ -35,7 +35,6 @@ impl Baseline {
     /// For a file that has no edit which these records do not account for.
     pub(super) fn of(file: &Document, recorded: &BTreeMap<String, Recorded>) -> Self {
         let mut baseline = Self {
-            format: FORMAT,
             users: BTreeMap::new(),
         };
         for (name, user) in file.users() {
@@ -74,28 +73,11 @@ impl Baseline {
     }
 
     pub(super) fn read(path: &Path) -> Result<Option<Self>, String> {
-        let unusable = |why: &dyn std::fmt::Display| {
-            let path = path.display();
-            format!(
-                "cannot read {path}: {why}; bring the users file up to date, and remove that file"
-            )
-        };
-        let bytes = match std::fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| unusable(&error))?,
-        };
-        match serde_json::from_slice::<Self>(&bytes) {
-            Ok(baseline) if baseline.format == FORMAT && matches_checksum(&bytes) => {
-                Ok(Some(baseline))
-            }
-            // the parser's error could quote a password
-            _ => Err(unusable(&"it is damaged, or of a later release")),
-        }
+        read_stored(path, FORMAT)
     }
 
     pub(super) fn write(&self, path: &Path) -> Result<(), String> {
-        let text = with_checksum(&serde_json::to_string(self).expect("its keys are strings"));
-        replace(path, &text).map_err(|error| format!("cannot write {}: {error}", path.display()))
+        write_stored(path, FORMAT, self)
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
@@ -109,6 +91,52 @@ impl Baseline {
     pub(super) fn seen(&mut self, name: &str) -> &mut Seen {
         self.users.entry(name.to_owned()).or_default()
     }
+}
+
+/// A baseline as its file has it.
+#[derive(Serialize)]
+struct Stored<'a, T> {
+    format: u32,
+    #[serde(flatten)]
+    baseline: &'a T,
+}
+
+#[derive(Deserialize)]
+struct Format {
+    format: u32,
+}
+
+pub(super) fn read_stored<T: DeserializeOwned>(
+    path: &Path,
+    format: u32,
+) -> Result<Option<T>, String> {
+    let unusable = |why: &dyn std::fmt::Display| {
+        let path = path.display();
+        format!("cannot read {path}: {why}; bring the users file up to date, and remove that file")
+    };
+    let bytes = match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|error| unusable(&error))?,
+    };
+    let is_known = serde_json::from_slice::<Format>(&bytes).is_ok_and(|it| it.format == format);
+    match serde_json::from_slice(&bytes) {
+        Ok(baseline) if is_known && matches_checksum(&bytes) => Ok(Some(baseline)),
+        // the parser's error could quote a password
+        _ => Err(unusable(&"it is damaged, or of a later release")),
+    }
+}
+
+pub(super) fn write_stored<T: Serialize>(
+    path: &Path,
+    format: u32,
+    baseline: &T,
+) -> Result<(), String> {
+    let text = serde_json::to_string(&Stored { format, baseline }).expect("its keys are strings");
+    let text = with_checksum(&text);
+    if has_text(path, &text) {
+        return Ok(());
+    }
+    replace(path, &text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The cluster's records about users: their latest entries, and their retired passwords.
+//! The cluster's records about users: their latest entries, their retired passwords, and the roles and common rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,10 +7,13 @@ use corqtt_cluster::Proposer;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use crate::passwd::definitions::Definitions;
 use crate::passwd::edit::Entry;
 
 /// The keys of all records whose value is a [`Change`] begin with this.
 pub(crate) const CHANGE: &str = "auth/change/";
+/// The key of the roles and common rules, with the version of their format.
+pub(crate) const DEFINITIONS: &str = "auth/change/definitions/1";
 /// Retired passwords that are kept for one user. Beyond that the oldest is forgotten.
 const RETIRED_MAX: usize = 64;
 const DIGEST_BYTES: usize = 16;
@@ -24,6 +27,8 @@ pub(crate) enum Change {
     Server(String),
     /// The keys of the parts of all imports that count. See [`super::imports`].
     Imports(Vec<String>),
+    /// From protocol level 11 on. See [`super::definitions`].
+    Definitions(Definitions),
 }
 
 impl Change {

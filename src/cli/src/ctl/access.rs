@@ -10,7 +10,7 @@ use super::args::{BanOrder, Rules, UserCommand};
 use super::context::{Context, part, with_query};
 use super::exit::{self, Exit, may_be_stored};
 use super::output::{Column, find, items, plain, tell};
-use super::{common_rules, user_import};
+use super::{common_rules, roles, user_import};
 
 const BANS_ROUTE: &str = "/api/v1/bans";
 const USERS_ROUTE: &str = "/api/v1/auth/users";
@@ -29,17 +29,6 @@ const USERS: &[Column] = &[
     ("SOURCE", "/source", plain),
 ];
 const RULES: &[Column] = &[("FILTER", "/topic", plain), ("ACCESS", "/access", access)];
-const ROLES: &[Column] = &[
-    ("ROLE", "/name", plain),
-    ("NAME AS ID", "/username_as_client_id", plain),
-    ("PUBLISH RATE", "/publish_rate", plain),
-    ("RULES", "/acl", joined_rules),
-];
-
-fn joined_rules(acl: &Value) -> String {
-    let rule = |rule: &Value| format!("{}={}", plain(&rule["topic"]), rule["access"]);
-    Vec::from_iter(items(acl).iter().map(rule)).join(" ")
-}
 
 fn access(value: &Value) -> String {
     let word = match value.as_i64() {
@@ -134,9 +123,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> Result<()> {
             Err(error)
         }
         UserCommand::Import(order) => user_import::run(ctl, &order),
-        UserCommand::Roles { user: None, .. } => {
-            ctl.list(ROLES, items(&ctl.get_unscoped("/api/v1/auth/roles")?), 0)
-        }
+        UserCommand::Roles { user: None, .. } => roles::list(ctl),
         UserCommand::Roles {
             user: Some(user),
             roles,

@@ -148,6 +148,11 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: Option<UserCommand>,
     },
+    /// List or change the roles of the users file
+    Roles {
+        #[command(subcommand)]
+        command: Option<RoleCommand>,
+    },
     /// List or change the tenants
     Tenants {
         #[command(subcommand)]
@@ -410,6 +415,28 @@ pub(super) enum UserCommand {
     },
     /// Delete a user, and disconnect its clients
     Delete { user: String },
+}
+
+#[derive(Subcommand)]
+pub(super) enum RoleCommand {
+    /// List the roles
+    List,
+    /// Add a role, or replace all that it has
+    Set {
+        role: String,
+        #[command(flatten)]
+        rules: Rules,
+        /// Give its clients their user names as client ids
+        #[arg(long)]
+        username_as_client_id: bool,
+        /// Publishes per second for each client; 0 is no limit [default: mqtt.limits.publish-rate]
+        #[arg(long, value_name = "NUMBER")]
+        publish_rate: Option<u32>,
+    },
+    /// Delete a role that no user has
+    Delete { role: String },
+    /// Give all nodes the roles and common rules of the node at --url, if their files have differed so far
+    Share,
 }
 
 #[derive(Args)]

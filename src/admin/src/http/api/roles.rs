@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The roles that the nodes' users files define. The nodes share their users, but each file has its own block `roles`.
+//! The roles that the nodes' users files define, until the cluster shares them.
 
 use std::sync::Arc;
 
-use corqtt_auth::NodeRoles;
+use corqtt_auth::{Admin, NodeRoles};
 
 use super::request::NodeRequest;
 use crate::http::sources::Sources;
@@ -19,10 +19,12 @@ pub(crate) const ROLES: NodeRequest<(), Vec<String>> =
         })
     });
 
-/// The roles of each node that answers. A single broker needs no such check, and has none.
+/// The roles of each node that answers, while the nodes of a cluster use their own.
 pub(crate) async fn of_nodes(sources: &Arc<Sources>) -> NodeRoles {
-    match sources.cluster {
-        Some(_) => NodeRoles::new(ROLES.gather(sources, &()).await.answers),
-        None => NodeRoles::default(),
+    match &sources.cluster {
+        Some(cluster) if !Admin::shares_definitions(cluster) => {
+            NodeRoles::new(ROLES.gather(sources, &()).await.answers)
+        }
+        _ => NodeRoles::default(),
     }
 }

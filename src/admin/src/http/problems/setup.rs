@@ -29,6 +29,8 @@ pub(super) struct Setup {
     not_applied: Vec<Reloaded>,
     old_files: Vec<OldFile>,
     admits_nobody: bool,
+    /// The cluster would share its roles and common rules if all nodes had the same.
+    awaits_equal_definitions: bool,
     differences: Vec<(Difference, Duration)>,
     /// `mqtt.limits.connections`, and the limit in force.
     connections: (Option<u64>, u64),
@@ -55,6 +57,8 @@ impl Setup {
                 .auth_admin
                 .as_ref()
                 .is_some_and(|auth| auth.admits_nobody()),
+            awaits_equal_definitions: (sources.auth_admin.as_ref().zip(sources.cluster.as_ref()))
+                .is_some_and(|(auth, cluster)| auth.awaits_equal_definitions(cluster)),
             differences: agreement.differences(&sources.profile()),
             connections: (connections, sources.maxima.connections),
             selectors,
@@ -122,7 +126,12 @@ impl Setup {
                 Kind::Alone => format!("it has {shown}, unlike {others}"),
                 Kind::Differs => format!("it differs from {others} in {shown}"),
             };
+            let is_definition =
+                |key: &&str| matches!(*key, "auth.conf-path.roles" | "auth.conf-path.acl");
             let step = match has_lasted {
+                _ if self.awaits_equal_definitions && keys.iter().any(is_definition) => {
+                    "each node uses its own roles and common rules until the files agree; to give all nodes those of one, run corqtt ctl roles share with the --url of that node"
+                }
                 true if keys.iter().all(|key| key.ends_with("conf-path.users")) => {
                     "compare corqtt ctl users at these nodes with --url, and delete or add again each user that differs"
                 }
