@@ -37,7 +37,7 @@ const NODES_MAX: usize = corqtt_cluster::ProtocolLevel::SUPPORTED.members_max();
 ///
 /// Each node gets a folder DIR/NAME, which works wherever it is copied. Keep DIR: the same command adds a node to it later.
 /// A cluster's settings are in DIR/cluster.yml, and every run brings the nodes' copies of it up to date. No other file is
-/// overwritten, except the certificates with --renew.
+/// overwritten, except the certificates and their keys with --renew.
 #[derive(Parser)]
 #[command(
     name = "init",
@@ -54,7 +54,7 @@ pub(super) struct Init {
     /// A further name or address for every certificate, such as the load balancer's; may be repeated
     #[arg(long = "name", value_name = "HOST", value_parser = host)]
     names: Vec<String>,
-    /// Replace the certificates of all nodes in DIR
+    /// Replace the certificates and private keys of all nodes in DIR
     #[arg(long)]
     renew: bool,
     #[command(flatten)]
@@ -130,7 +130,7 @@ impl Init {
         files.keep()?;
         let updated = cluster_file::link(directory, old)?;
         cluster_file::link(directory, new)?;
-        let steps = Some(next_steps(directory, &record, renewed, new));
+        let steps = Some(next_steps(directory, &record, &source, renewed, new));
         Ok(Vec::from_iter([steps, updated, edits.warning()].into_iter().flatten()).join("\n\n"))
     }
 
@@ -228,7 +228,13 @@ fn write_node(
     Ok(())
 }
 
-fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node]) -> String {
+fn next_steps(
+    directory: &Path,
+    record: &Record,
+    source: &Source,
+    renewed: &[Node],
+    new: &[Node],
+) -> String {
     let path = |name: &str| quoted(&directory.join(name));
     let copy = |node: &Node, files: &str| {
         let (from, to) = (path(&node.name), &node.address);
@@ -239,11 +245,14 @@ fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node])
     let names = |nodes: &[Node]| Vec::from_iter(nodes.iter().map(|node| &*node.name)).join(", ");
     let mut text = String::new();
     if !renewed.is_empty() {
-        text += &format!("Renewed the certificates of {}. ", names(renewed));
-        text += "Copy them to the nodes, which need no restart:\n";
+        let (names, keys) = (names(renewed), source.keys());
+        text += &format!("Renewed the certificates of {names}, with {keys}. ");
+        text += "Copy both files to each node, which needs no restart:\n";
         for node in renewed {
             text += &format!("{}'\n", copy(node, "server.pem server.key"));
         }
+        text += "\nThe old certificates stay valid until they expire, so whoever has an old key can still pose as the broker.\n\
+                 If a server was stolen, replace the CA and the other secrets too: see \"After a server was stolen\" in docs/operations.md.\n\n";
     }
     let Some(first) = new.first() else {
         return text.trim_end().to_owned();

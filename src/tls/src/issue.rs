@@ -22,8 +22,6 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::Signer;
 use rustls::{RootCertStore, SignatureScheme};
 
-use crate::pem;
-
 const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
 const PEM_LINE_BYTES: usize = 48;
@@ -47,17 +45,7 @@ impl Key {
         Ok(Self(KeyPair::try_from(der)?))
     }
 
-    pub fn read(path: &Path) -> anyhow::Result<Self> {
-        let key = KeyPair::try_from(&pem::key(path)?).map(Self);
-        key.with_context(|| {
-            format!(
-                "the key in {} is not one that init has made",
-                path.display()
-            )
-        })
-    }
-
-    pub fn is_rsa(&self) -> bool {
+    fn is_rsa(&self) -> bool {
         self.0.algorithm() == &rcgen::PKCS_RSA_SHA256
     }
 }

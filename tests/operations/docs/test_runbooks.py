@@ -89,6 +89,20 @@ def test_renewed_certificates_and_a_rotated_secret_outlast_a_restart_of_all_node
 
 
 @pytest.mark.full
+@RUNBOOKS.runs("After a server was stolen")
+def test_a_stolen_certificate_is_no_longer_trusted(site):
+    site.queue_messages(3)
+    site.run("cp site/c03/server.pem stolen.pem")
+    follow(site, "After a server was stolen")
+    assert not site.terminal.succeeds("openssl verify -CAfile site/ca.pem stolen.pem")
+    for host in (1, 2, 3):
+        for port in (8883, 8080):
+            site.terminal.wait_until(f": | openssl s_client -CAfile site/ca.pem -verify_return_error 10.0.0.{host}:{port}")
+        site.run_on(host, "curl -sf --cacert /etc/corqtt/ca.pem https://localhost:8080/readyz")
+    site.expect_messages(1)
+
+
+@pytest.mark.full
 @pytest.mark.servers(4)
 @RUNBOOKS.runs("Add a node", "Remove a running node")
 def test_a_new_node_has_the_later_users_and_takes_the_place_of_one_that_leaves(site):

@@ -55,9 +55,11 @@ def test_later_runs_add_a_node_or_renew_and_change_nothing_else(tmp_path):
     assert [name for name in first if first[name] != second[name]] == ["init.json"]
     assert all(second[f"d/{name}"] == first[f"a/{name}"] for name in ("cluster-secret", "users/mqtt.yml", "users/dashboard.json"))
 
-    init(tmp_path, "--renew", "--name=new.example.org")
+    said = init(tmp_path, "--renew", "--name=new.example.org")
+    assert "with new private keys" in said and "The old certificates stay valid" in said
     third = files(tmp_path)
-    assert {name for name in third if third[name] != second[name]} == {"init.json"} | {f"{node}/server.pem" for node in "abcd"}
+    renewed = {f"{node}/server.{ending}" for node in "abcd" for ending in ("pem", "key")}
+    assert {name for name in third if third[name] != second[name]} == {"init.json"} | renewed
     assert "new.example.org" in names(third["d/server.pem"])
     verify(tmp_path, "a")
 
@@ -161,6 +163,7 @@ def test_the_operators_certificate_must_name_the_node(tmp_path):
     assert "does not name 10.0.0.1" in init(tmp_path / "site", "a=10.0.0.1", *given, status=1)
     init(tmp_path / "site", "a=10.0.0.1", "--name=localhost", *given)
     verify(tmp_path / "site", "a")
+    assert "with the key of --key" in init(tmp_path / "site", "--renew", *given)
     assert "single broker" in init(tmp_path / "site", "b=10.0.0.2", *given, status=1)
 
 
@@ -188,9 +191,8 @@ def test_a_device_that_offers_only_ecdhe_rsa_connects_with_rsa_keys(tmp_path):
         context.set_ciphers("ECDHE-RSA-AES128-GCM-SHA256")
         with context.wrap_socket(socket.create_connection((address, 8883), DEADLINE), server_hostname=address) as opened:
             assert opened.cipher()[0] == "ECDHE-RSA-AES128-GCM-SHA256"
-    key = (tmp_path / "site/only/server.key").read_text()
     init(tmp_path / "site", "--renew")
-    assert (tmp_path / "site/only/server.key").read_text() == key
+    assert x509.load_pem_x509_certificate((tmp_path / "site/only/server.pem").read_bytes()).public_key().key_size == 3072
 
 
 def test_a_single_broker_keeps_its_users_through_an_old_folder_and_a_restore(tmp_path):

@@ -96,7 +96,8 @@ def verify_cluster(site: Path) -> None:
     corqtt("--check", f"--conf={site}/a/corqtt.yml")
     init(site, "d=10.0.0.4", "--renew")
     after = files(site)
-    assert {name for name in before if before[name] != after[name]} == {"init.json", *(f"{node}/server.pem" for node in NODES)}
+    renewed = {f"{node}/server.{ending}" for node in NODES for ending in ("pem", "key")}
+    assert {name for name in before if before[name] != after[name]} == {"init.json"} | renewed
     for name in ("ca.pem", "cluster-secret", "users/mqtt.yml", "users/dashboard.json"):
         assert after[f"d/{name}"] == before[f"a/{name}"]
     members = yaml.safe_load(after["d/corqtt.yml"])["cluster"]["members"]

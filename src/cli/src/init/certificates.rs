@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use corqtt_port::atomic_file::{self, Durability, Ownership};
-use corqtt_tls::issue::{self, Authority, Issued, Key};
+use corqtt_tls::issue::{self, Authority, Issued};
 use corqtt_tls::pem;
 use rustls::pki_types::CertificateDer;
 
@@ -47,7 +47,7 @@ pub(super) enum Source {
     Given(Issued, CertificateDer<'static>),
 }
 
-/// A node's new certificate, before it replaces the old one.
+/// A node's new certificate and key, before they replace the old ones.
 pub(super) struct Renewal(PathBuf, Issued);
 
 impl Source {
@@ -99,14 +99,12 @@ impl Source {
         Ok(Self::Authority(Box::new(authority), flags.days, key_type))
     }
 
-    fn issue(&self, node: &Node, names: &[String], key: Option<&Path>) -> anyhow::Result<Issued> {
+    fn issue(&self, node: &Node, names: &[String]) -> anyhow::Result<Issued> {
         let mut all = vec![node.address.clone()];
         all.extend(names.iter().filter(|name| **name != node.address).cloned());
         match self {
             Self::Authority(authority, days, key_type) => {
-                let kept = key.map(Key::read).transpose()?;
-                let kept = kept.filter(|key| key.is_rsa() == (*key_type == KeyType::Rsa));
-                let key = kept.map_or_else(|| key_type.generate(), Ok)?;
+                let key = key_type.generate()?;
                 // for commands on the node itself, unless the CA restricts names
                 let local = ["localhost", "127.0.0.1"]
                     .map(str::to_owned)
@@ -138,7 +136,7 @@ impl Source {
         node: &Node,
         names: &[String],
     ) -> anyhow::Result<()> {
-        let (issued, folder) = (self.issue(node, names, None)?, Path::new(&node.name));
+        let (issued, folder) = (self.issue(node, names)?, Path::new(&node.name));
         files.create(folder.join(CERT), &issued.certificate, Access::Public)?;
         files.create(folder.join(KEY), &issued.key, Access::Private)?;
         let authority = files.directory().join(CA_CERT);
@@ -152,16 +150,24 @@ impl Source {
         Ok(())
     }
 
-    /// A node keeps its key, so that only one file changes. It gets a new one if the old one is gone, or of another type.
     pub(super) fn renewal(
         &self,
         directory: &Path,
         node: &Node,
         names: &[String],
     ) -> anyhow::Result<Renewal> {
-        let folder = directory.join(&node.name);
-        let key = Some(folder.join(KEY)).filter(|key| key.exists());
-        Ok(Renewal(folder, self.issue(node, names, key.as_deref())?))
+        Ok(Renewal(
+            directory.join(&node.name),
+            self.issue(node, names)?,
+        ))
+    }
+
+    /// Where the keys of renewed certificates come from.
+    pub(super) const fn keys(&self) -> &'static str {
+        match self {
+            Self::Authority(..) => "new private keys",
+            Self::Given(..) => "the key of --key",
+        }
     }
 }
 
