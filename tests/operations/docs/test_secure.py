@@ -211,8 +211,12 @@ def test_a_token_and_several_sources(checkout):
     token = issue_token(checkout)
     checkout.write(SOURCES["MySQL and PostgreSQL"][0], "sql.yml")
     checkout.run("echo change-me | corqtt passwd users.yml archive --acl 'plant/#=readwrite'")
+    archive = "-u archive -P change-me -t plant/meter -q 1"
+    checkout.serve("corqtt --auth-way=username --auth-ds=file --auth-path=users.yml")
+    checkout.run(f"mosquitto_sub {archive} -i archive -c -E && mosquitto_pub {archive} -m queued")
     checkout.write(*SOURCES["Several sources"], "corqtt.yml")
     checkout.serve(WITH_SETTINGS)
+    assert checkout.run(f"mosquitto_sub {archive} -i archive -c -C 1") == "queued\n"
     expect_rules_of_ann(checkout, f"-u ann -P {token}")
     assert may_publish(checkout, "-u archive -P change-me", "plant/boiler")
     assert not may_publish(checkout, "-p 1884 -u archive -P change-me", "plant/boiler")

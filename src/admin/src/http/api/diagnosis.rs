@@ -263,7 +263,7 @@ impl Case<'_> {
         let is_current = self.is_current(&last.at);
         let hint = match cause_of(last) {
             Some(Cause::IdOfOtherUser) => {
-                " The same name in another auth source is another user. To hand the client id over, run corqtt ctl kick CLIENT --end-session."
+                " The same name in another auth source is another user. If you have switched from auth.datasource to auth.sources, name the earlier source default. To hand the client id over, run corqtt ctl kick CLIENT --end-session."
             }
             _ => "",
         };
