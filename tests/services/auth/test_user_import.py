@@ -23,6 +23,8 @@ from services.auth.test_tenants import operator, tenant_of, tenant_site  # noqa:
 
 IMPORT = "/api/v1/auth/import"
 RANDOM = "k3Jx9QmZ7pLw2Vb8Nc4Ty6"
+# Of "secret".
+BCRYPT = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW"
 
 
 @pytest.fixture
@@ -70,7 +72,16 @@ def test_each_kind_of_password_logs_in(site, tmp_path):
 def test_a_wrong_row_adds_nobody_and_is_named(site, tmp_path):
     before, out = site.file.read_text(), tmp_path / "out.csv"
     for row, problem in [
-        ("ann,,,,,", 'the user "ann" exists'),
+        ("ann,hunter2,,,,", 'the user "ann" exists with another password'),
+        ("ann,,,,reader,", "exists with other roles"),
+        ("ann,,,,,acme", "exists with another tenant"),
+        (f"b,{BCRYPT},,,,", "is a hash; name that column password_hash"),
+        (f"b,,{BCRYPT},,,", "is a hash; name that column password_hash"),
+        (f"b,pbkdf2_sha256$600000$hunter${RANDOM},,,,", "is a hash"),
+        (f"b,{'0a' * 32},,,,", "looks like a hash; name that column password_hash"),
+        ("b,1.23456789012346E+019,,,,", "its password is a number that a spreadsheet has rounded"),
+        ('b,,"1,23456789012346000000e+031",,,', "its random_password is a number that a spreadsheet has rounded"),
+        ('b,"hunter\n2",,,,', "has a line break"),
         ("good,,,,,", "is in line 2 too"),
         ("b,,,,writr,", 'there is no role "writr"'),
         ("b,,,,,a/b", "its tenant is not valid"),
@@ -92,7 +103,13 @@ def test_a_wrong_row_adds_nobody_and_is_named(site, tmp_path):
     for body, problem in [
         (b"", "it has no users"),
         (b"bob,hunter2\n", "the first line must name the columns"),
-        (b"username,tenat\nb,acme", "tenat"),
+        (b"username,tenat\nb,acme", '"tenat" looks like tenant'),
+        (b"username,Passwd\nb,hunter2", '"Passwd" looks like password'),
+        (b"username,allow\nann,no", "exists with another value of allow"),
+        (b"username,password,Remarks\nb,hunter,2,", "a cell without a column"),
+        (b'username,password,Remarks\nb,hunter2,"5 inch\nc,hunter2,"new"', "line 2: a quote is not closed"),
+        (b"user_id,password,is_superuser\nb,hunter2,true", "it is a superuser"),
+        (b"user_id,password_hash,salt,is_superuser\nb,%s,de1024f4,false" % (b"0a" * 32), "has a separate salt"),
         (b"username\nb", "has no password"),
         (b"username\nj\xfcrgen", "line 2 is not UTF-8"),
         (b"username,password\n" + b"".join(b"u%d,hunter2\n" % number for number in range(501)), "at most 500"),
@@ -115,12 +132,59 @@ def test_a_file_is_read_as_spreadsheets_save_it(site):
         assert may_publish(site.connect((name, RANDOM)), "plant/a")
 
 
+@pytest.mark.parametrize(
+    ("kind", "column", "value"), [(0, "password_hash", BCRYPT), (2, "password", "0a" * 16)], ids=["plain", "md5"]
+)
+def test_a_hash_does_not_become_the_password_in_a_file_of_comqtt(tenant_site, kind, column, value):
+    site = tenant_site(Settings("file", {"password-hash": kind}))
+    assert "password_hash" in site.api.request("POST", IMPORT, f"username,{column}\nb,{value}".encode()).expect(400)["detail"]
+    assert site.login(("b", value)) == BAD_LOGIN
+
+
+def test_an_export_of_emqx_is_read(site):
+    site.api.post(IMPORT, f"user_id,password_hash,salt,is_superuser\nhashed,{BCRYPT},{BCRYPT[:29]},false\n".encode())
+    site.api.post(IMPORT, b"user_id,password,is_superuser\nplain,secret,false\n")
+    site.api.post(IMPORT, f"user_id,username,password_hash\n17,named,{BCRYPT}\n".encode())
+    assert [site.login((name, "secret")) for name in ("hashed", "plain", "named")] == [ACCEPTED] * 3
+
+
+def test_the_next_export_adds_only_its_new_users(site, tmp_path):
+    january = (
+        f'Surname,username,password,password_hash,roles,Remarks\nA,a,typed,,reader writer,"two\nlines"\nB,b,,{BCRYPT},\nC,c,,,,\n'
+    )
+    done = site.ctl.run("users", "import", saved(tmp_path, january), "--generate", first := tmp_path / "first.csv")
+    assert done.stderr == 'warning: ignored the column(s) ["Surname", "Remarks"]\n'
+    february = saved(tmp_path, january.replace("reader writer", "writer reader") + "D,d,,,,\n")
+    done = site.ctl.run("users", "import", february, "--generate", second := tmp_path / "second.csv")
+    assert done.stdout == f"added 1 user(s); skipped 3 unchanged; {second} has 1 new password(s)\n"
+    (_, old), (_, new) = (csv.reader(file.read_text().splitlines()) for file in (first, second))
+    assert (old[0], new[0], site.login(old), site.login(new)) == ("c", "d", ACCEPTED, ACCEPTED)
+    assert site.ctl.run("users", "import", february).stdout == "added 0 user(s); skipped 4 unchanged\n"
+    assert "line 6: " in site.api.request("POST", IMPORT, f"{january}A,ann,other,,,\n".encode()).expect(400)["detail"]
+    site.broker.await_line("ignores columns", "Remarks")
+
+
+def test_generated_passwords_stay_text_in_a_spreadsheet_and_can_be_imported_again(site, tmp_path):
+    names = ["007123", "=1+1", "1e5", "MAR-1", "pump-1"]
+    site.ctl.run("users", "import", saved(tmp_path, "\n".join(["username", *names])), "--generate", out := tmp_path / "out.csv")
+    lines = out.read_text().splitlines()[1:]
+    assert [name for name, _ in csv.reader(lines)] == ['="007123"', '="=1+1"', '="1e5"', '="MAR-1"', "pump-1"]
+    users = [(name, line.split(",")[1]) for name, line in zip(names, lines, strict=True)]
+    assert site.ctl.run("users", "import", out).stdout == "added 0 user(s); skipped 5 unchanged\n"
+    for name in names[:2]:
+        site.ctl.run("users", "delete", name, "--yes")
+    assert site.ctl.run("users", "import", out).stdout == "added 2 user(s); skipped 3 unchanged\n"
+    assert [site.login(user) for user in users] == [ACCEPTED] * 5
+
+
 def test_an_import_stays_within_its_tenant(site):
     body = f"username,random_password,tenant\na,{RANDOM},\nb,{RANDOM},acme\n".encode()
     assert "the import is for bolt" in site.api.request("POST", IMPORT, body, tenant="bolt").expect(400)["detail"]
     site.api.request("POST", IMPORT, body, tenant="nobody").expect(404)
     site.api.post(IMPORT, body, tenant="acme")
     assert [tenant_of(site, (name, RANDOM)) for name in "ab"] == ["acme", "acme"]
+    guess = site.api.request("POST", IMPORT, table(["a"], ""), tenant="bolt")
+    assert "exists with another tenant" in guess.expect(400)["detail"]
 
 
 def test_ctl_warns_of_a_tenant_that_does_not_exist(site, tmp_path):
@@ -189,7 +253,8 @@ def test_imported_users_reach_every_node_and_later_changes_win(nodes):
         wire.close()
         assert (connack.reason, connack.resumed) == (ACCEPTED, place > 0)
 
-    nodes.api(2).post(IMPORT, table(["pump-1"]))
+    assert nodes.api(2).post(IMPORT, table(["pump-0", "pump-1"], "pump")) == {"added": 1}
+    assert nodes.api(0).post(IMPORT, table(["pump-0", "pump-1"], "pump")) == {"added": 0}
     assert all(nodes.admits(place, "pump-1", RANDOM) for place in range(4))
     assert nodes.admits(0, "pump-3999", RANDOM) and nodes.admits(0, "pump-2", "new")
 
@@ -197,8 +262,9 @@ def test_imported_users_reach_every_node_and_later_changes_win(nodes):
 @pytest.mark.full
 def test_of_two_imports_with_a_common_user_one_adds_nobody(nodes):
     groups = [{"common", *(f"{place}-{number}" for number in range(2000))} for place in range(2)]
+    tables = [table(groups[0], "reader"), table(groups[1], "writer")]
     with ThreadPoolExecutor(2) as pool:
-        statuses = list(pool.map(lambda place: nodes.api(place).request("POST", IMPORT, table(groups[place])).status, range(2)))
+        statuses = list(pool.map(lambda place: nodes.api(place).request("POST", IMPORT, tables[place]).status, range(2)))
     assert sorted(statuses) in ([200, 400], [200, 409])
     assert [names_at(nodes, place) for place in range(3)] == [groups[statuses.index(200)]] * 3
 

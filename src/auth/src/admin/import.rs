@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Adds the users of a CSV file to the users file: all of them in one change, or none.
+//!
+//! An import changes no user. The row of one that exists is skipped if its filled cells agree with that user, and is wrong otherwise.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use corqtt_cluster::Proposer;
@@ -13,9 +15,9 @@ use crate::edit::EditError;
 use crate::loader::Loader;
 use crate::passwd::document::{Document, User};
 use crate::passwd::edit::{self as file, Entries};
-use crate::password::{NewPassword, Scheme};
+use crate::password::{NewPassword, Salted, Scheme, Stored};
 use crate::roles::NodeRoles;
-use crate::user_table::{self, Password, Problems, Row};
+use crate::user_table::{self, Password, Problems, Row, Table};
 
 /// Each takes tens of milliseconds, and no other change of users is made meanwhile.
 const SLOW_HASHES_MAX: usize = 500;
@@ -48,10 +50,16 @@ impl Admin {
         // a task of its own, as for an edit
         let task = tokio::spawn(async move {
             let turn = self.turn.lock().await;
-            let rows = blocking(move || user_table::read(&table))
+            let Table {
+                rows,
+                ignored_columns,
+            } = blocking(move || user_table::read(&table))
                 .await
                 .map_err(refused)?;
-            let (count, loader) = (rows.len(), self.loader.clone());
+            if !ignored_columns.is_empty() {
+                log::warn!(columns:? = ignored_columns; "an import of users ignores columns");
+            }
+            let loader = self.loader.clone();
             let import = Import {
                 others: self
                     .ask(|chain| async move { chain.names_of_others().await })
@@ -62,8 +70,7 @@ impl Admin {
                 node_roles,
             };
             let Some(cluster) = cluster else {
-                blocking(move || import.add_to_file(&loader)).await?;
-                return Ok(count);
+                return blocking(move || import.add_to_file(&loader)).await;
             };
             let basis = replica::begin_import(&cluster).await?;
             let entries = blocking(move || {
@@ -74,7 +81,12 @@ impl Admin {
                     .map_err(|error| file::unsupported(&error))?;
                 Ok::<_, EditError>(entries)
             });
-            let version = replica::import(&cluster, basis, entries.await?).await?;
+            let entries = entries.await?;
+            let count = entries.len();
+            if count == 0 {
+                return Ok(0);
+            }
+            let version = replica::import(&cluster, basis, entries).await?;
             drop(turn);
             replica::await_import(&cluster, version, count)
                 .await
@@ -88,21 +100,37 @@ fn refused(why: String) -> EditError {
     EditError::Invalid(format!("no user was added: {why}"))
 }
 
+fn account(document: &Document, name: &str) -> Option<User> {
+    document.user(name).filter(User::is_account)
+}
+
+fn differs(name: &str, what: &str) -> String {
+    format!("the user {name:?} exists with {what}; change it with ctl users, or remove the line")
+}
+
 impl Import {
-    /// For a single broker.
-    fn add_to_file(&self, loader: &Loader) -> Result<(), EditError> {
+    /// For a single broker. Returns the number of new users.
+    fn add_to_file(&self, loader: &Loader) -> Result<usize, EditError> {
         // the hashes are made before the file is locked
         let (checked, mut entries) = self.entries(loader)?;
+        let count = entries.len();
+        if count == 0 {
+            return Ok(0);
+        }
         loader.change(|document| {
             if document.text() != checked.text() {
                 self.check(document)?;
                 for (name, user) in &mut entries {
+                    if account(document, name).is_some() {
+                        return Err(refused(format!("{name:?} was added meanwhile; try again")));
+                    }
                     user.iter_mut()
                         .for_each(|user| user.acl = file::own_rules(document, name));
                 }
             }
             Ok(entries)
-        })
+        })?;
+        Ok(count)
     }
 
     /// The present users, and the entries to add. Rules of a new user's name stay.
@@ -110,21 +138,24 @@ impl Import {
         let document = loader.users().map_err(|error| file::unsupported(&error))?;
         self.check(&document)?;
         let (mut entries, mut problems) = (Entries::new(), Problems::default());
+        let scheme = document.scheme();
         for row in &self.rows {
-            match row
-                .password
-                .as_ref()
-                .map(|it| stored_form(document.scheme(), it))
-                .transpose()
-            {
+            let password = row.password.as_ref();
+            if let Some(user) = account(&document, &row.name) {
+                if password.is_some_and(|it| !is_stored(scheme, it, &user)) {
+                    problems.add(row.line, &differs(&row.name, "another password"));
+                }
+                continue;
+            }
+            match password.map(|it| stored_form(scheme, it)).transpose() {
                 Ok(password) => {
                     let user = User {
                         // an entry without anything would be no user
                         allow: row.allow.or_else(|| password.is_none().then_some(true)),
                         password,
                         acl: file::own_rules(&document, &row.name),
-                        tenant: row.tenant.as_ref().or(self.tenant.as_ref()).cloned(),
-                        roles: row.roles.clone(),
+                        tenant: self.tenant_of(row).cloned(),
+                        roles: row.roles().map(str::to_owned).collect(),
                     };
                     entries.insert(row.name.clone(), Some(user));
                 }
@@ -135,17 +166,19 @@ impl Import {
         Ok((document, entries))
     }
 
+    fn tenant_of<'a>(&'a self, row: &'a Row) -> Option<&'a String> {
+        row.tenant.as_ref().or(self.tenant.as_ref())
+    }
+
+    /// Everything that needs no hash.
     fn check(&self, document: &Document) -> Result<(), EditError> {
         let (mut problems, mut slow) = (Problems::default(), 0);
         for row in &self.rows {
-            if let Err(why) = self.check_row(document, row) {
+            let user = account(document, &row.name);
+            if let Err(why) = self.check_row(document, row, user.as_ref()) {
                 problems.add(row.line, &why);
             }
-            slow += usize::from(match &row.password {
-                Some(Password::Chosen(_)) => document.scheme().is_slow(false),
-                Some(Password::Random(_)) => document.scheme().is_slow(true),
-                Some(Password::Hash(_)) | None => false,
-            });
+            slow += usize::from(is_slow(document.scheme(), row, user));
         }
         problems.into_result().map_err(refused)?;
         match slow > SLOW_HASHES_MAX {
@@ -156,10 +189,18 @@ impl Import {
         }
     }
 
-    fn check_row(&self, document: &Document, row: &Row) -> Result<(), String> {
+    fn check_row(&self, document: &Document, row: &Row, user: Option<&User>) -> Result<(), String> {
         let name = &row.name;
-        if document.user(name).is_some_and(|user| user.is_account()) {
-            return Err(format!("the user {name:?} exists"));
+        if let Some((own, asked)) = row.tenant.as_ref().zip(self.tenant.as_ref())
+            && own != asked
+        {
+            return Err(format!(
+                "its tenant is {own}, and the import is for {asked}"
+            ));
+        } else if let Some(user) = user {
+            return self
+                .difference(row, user)
+                .map_or(Ok(()), |what| Err(differs(name, what)));
         } else if let Some(source) = self.others.get(name) {
             return Err(format!("the user {name:?} is in the source {source}"));
         } else if row.password.is_none() && !self.has_certificates {
@@ -167,27 +208,66 @@ impl Import {
                 "{name:?} has no password; give it one, or have ctl users import --generate make it"
             ));
         }
-        match row.tenant.as_ref().zip(self.tenant.as_ref()) {
-            Some((own, asked)) if own != asked => Err(format!(
-                "its tenant is {own}, and the import is for {asked}"
-            )),
-            _ => {
-                (document.check_roles(&row.roles)).and_then(|()| self.node_roles.check(&row.roles))
-            }
+        let roles = Vec::from_iter(row.roles().map(str::to_owned));
+        (document.check_roles(&roles)).and_then(|()| self.node_roles.check(&roles))
+    }
+
+    /// The tenant comes first, so that an import learns nothing of another tenant's user.
+    fn difference(&self, row: &Row, user: &User) -> Option<&'static str> {
+        let roles = BTreeSet::from_iter(row.roles());
+        let tenant = self.tenant_of(row);
+        if tenant.is_some() && tenant != user.tenant.as_ref() {
+            Some("another tenant")
+        } else if !roles.is_empty() && roles != user.roles.iter().map(String::as_str).collect() {
+            Some("other roles")
+        } else {
+            let allow = user.allow.unwrap_or(true);
+            (row.allow == Some(!allow)).then_some("another value of allow")
+        }
+    }
+}
+
+/// Whether the row's password takes tens of milliseconds to hash, or to compare with that of its `user`.
+fn is_slow(scheme: &Scheme, row: &Row, user: Option<User>) -> bool {
+    match (&row.password, user) {
+        (Some(Password::Hash(_)) | None, _) => false,
+        (Some(password), None) => scheme.is_slow(matches!(password, Password::Random(_))),
+        (Some(_), Some(user)) => {
+            scheme.is_slow(false) && user.password.is_some_and(|hash| !Salted::is_fast(&hash))
+        }
+    }
+}
+
+fn is_stored(scheme: &Scheme, password: &Password, user: &User) -> bool {
+    let Some(value) = &user.password else {
+        return false;
+    };
+    match (password, scheme.stored(value.as_bytes())) {
+        (Password::Hash(hash), _) => hash == value,
+        (Password::Chosen(text) | Password::Random(text), Stored::Salted(hash)) => {
+            Salted::matches(&hash, text.as_bytes())
+        }
+        (Password::Chosen(text) | Password::Random(text), stored) => {
+            scheme.verify_unsalted(&stored, text.as_bytes())
         }
     }
 }
 
 fn stored_form(scheme: &Scheme, password: &Password) -> Result<String, String> {
-    let new = match password {
-        Password::Hash(hash) if scheme.has_form(hash) => return Ok(hash.clone()),
-        Password::Hash(_) => {
-            return Err(
-                "its password_hash does not fit password-hash of the users file".to_owned(),
-            );
+    let new = match (password, scheme) {
+        (Password::Hash(_), Scheme::Plain) => Err(
+            "with password-hash: 0 in the users file, its password_hash would be the password; set password-hash: auto, or name the column password if it has plain text",
+        ),
+        (Password::Hash(hash), _) if scheme.has_form(hash) => return Ok(hash.clone()),
+        (Password::Hash(_), _) => {
+            Err("its password_hash does not fit password-hash of the users file")
         }
-        Password::Chosen(text) => NewPassword::Chosen(text.clone()),
-        Password::Random(text) => NewPassword::Generated(text.clone()),
+        // only here is an MD5 digest more likely than a generated password
+        (Password::Chosen(text), Scheme::Md5) if scheme.has_form(text) => Err(
+            "its password looks like a hash; name that column password_hash, or random_password if it has random secrets",
+        ),
+        (Password::Chosen(text), _) => Ok(NewPassword::Chosen(text.clone())),
+        (Password::Random(text), _) => Ok(NewPassword::Generated(text.clone())),
     };
-    scheme.hash(&new, None).map_err(|error| error.to_string())
+    scheme.hash(&new?, None).map_err(|error| error.to_string())
 }

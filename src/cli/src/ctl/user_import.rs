@@ -3,15 +3,14 @@
 //!
 //! The passwords are on the disk before the broker hears of them, so that no failure leaves users whose passwords nobody knows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow};
-use corqtt_auth::passwd::new_secret;
-use corqtt_auth::user_table::{self, Password, Row};
+use corqtt_auth::user_table::{self, Password, Row, Table};
 use corqtt_settings::side_file::read_bytes;
 
 use super::args::ImportOrder;
@@ -27,16 +26,29 @@ pub(super) fn run(ctl: &Context, order: &ImportOrder) -> Result<()> {
     let file = order.file.display();
     let bytes = read_bytes(&order.file).with_context(|| format!("cannot read {file}"))?;
     let wrong = |why| Exit::Usage.because(format!("no user was added: {file}: {why}"));
-    let mut rows = user_table::read(&bytes).map_err(wrong)?;
+    let Table {
+        mut rows,
+        ignored_columns,
+    } = user_table::read(&bytes).map_err(wrong)?;
+    if !ignored_columns.is_empty() {
+        tell(&format!(
+            "warning: ignored the column(s) {ignored_columns:?}"
+        ));
+    }
+    // before the passwords are saved, so that a broker that is down or wants a login leaves no file
+    let needs_names = order.generate.is_some() || rows.iter().any(|row| row.password.is_none());
+    let present = match needs_names {
+        true => user_names(ctl)?,
+        false => HashSet::new(),
+    };
+    let lacks_password = |row: &Row| row.password.is_none() && !present.contains(&row.name);
     let mut generated = Vec::new();
     for row in &mut rows {
         for role in &order.role {
-            if !row.roles.contains(role) {
-                row.roles.push(role.clone());
-            }
+            row.add_role(role);
         }
-        if order.generate.is_some() && row.password.is_none() {
-            let secret = new_secret();
+        if order.generate.is_some() && lacks_password(row) {
+            let secret = user_table::new_password();
             row.password = Some(Password::Random(secret.clone()));
             generated.push((row.name.clone(), secret));
         }
@@ -48,8 +60,6 @@ pub(super) fn run(ctl: &Context, order: &ImportOrder) -> Result<()> {
         ));
     }
     if let Some(path) = &order.generate {
-        // a broker that is down or wants a login leaves no file
-        ctl.get_unscoped("/api/v1/auth/source")?;
         save(path, &user_table::write_passwords(&generated))?;
     }
     let answer = ctl
@@ -63,7 +73,11 @@ pub(super) fn run(ctl: &Context, order: &ImportOrder) -> Result<()> {
             Some(path) => _ = fs::remove_file(path),
             None => {}
         })?;
-    let mut text = format!("added {} user(s)", rows.len());
+    let added = answer["added"].as_u64().unwrap_or_default() as usize;
+    let mut text = format!("added {added} user(s)");
+    if added < rows.len() {
+        text += &format!("; skipped {} unchanged", rows.len() - added);
+    }
     if let Some(path) = &order.generate {
         text += &format!(
             "; {} has {} new password(s)",
@@ -71,12 +85,19 @@ pub(super) fn run(ctl: &Context, order: &ImportOrder) -> Result<()> {
             generated.len()
         );
     }
-    match rows.iter().filter(|row| row.password.is_none()).count() {
+    match rows.iter().filter(|row| lacks_password(row)).count() {
         0 => {}
         count => text += &format!("; {count} have no password, and need a certificate"),
     }
     warn_of_unknown_tenants(ctl, &rows);
     ctl.changed(&answer, &text)
+}
+
+fn user_names(ctl: &Context) -> Result<HashSet<String>> {
+    let users = ctl.get("/api/v1/auth/users")?;
+    let users = users.as_array().into_iter().flatten();
+    let names = users.filter_map(|user| user["username"].as_str());
+    Ok(names.map(str::to_owned).collect())
 }
 
 /// A user may be added before its tenant, so this is no error.
