@@ -95,6 +95,7 @@ pub fn main_of(builder: Builder, edges: Edges) -> ExitCode {
 /// Takes over the process's signals and log, and runs the broker until it stops.
 fn serve(builder: Builder, edges: Edges, args: &Args, settings: &Settings) -> ExitCode {
     memory::set_up_allocator();
+    memory::set_process_limit(settings.limits.memory_bytes);
     // block the signals before any other thread starts: threads inherit the mask, so only the signal thread receives them
     let signals = signals::handled();
     if let Err(error) = signals.thread_block() {

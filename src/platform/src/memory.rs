@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use corqtt_settings::Limit;
 use corqtt_shards::RESIDENT_CODE_BYTES;
@@ -92,6 +92,21 @@ pub fn limit(setting: Limit) -> u64 {
         Limit::None => 0,
         Limit::Max(maximum) => maximum,
     }
+}
+
+/// The [`limit`] of a broker that has the process to itself.
+static PROCESS_LIMIT: OnceLock<u64> = OnceLock::new();
+
+/// Makes `memory-max` the measure of [`room`]. An embedded broker does not call this, since the memory is its host's.
+pub fn set_process_limit(setting: Limit) {
+    PROCESS_LIMIT.get_or_init(|| limit(setting));
+}
+
+/// The bytes that a large task outside the shards may still take; `None` if there is no limit.
+#[must_use]
+pub fn room() -> Option<u64> {
+    let limit = PROCESS_LIMIT.get().filter(|limit| **limit > 0)?;
+    Some(limit.saturating_sub(taken_with_code()))
 }
 
 /// The machine's memory in bytes, or the cgroup's limit if that is lower. 0 if neither is known.

@@ -3,6 +3,7 @@
 
 import contextlib
 import csv
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +12,7 @@ import yaml
 from harness.auth.deployment import ACCEPTED, BAD_LOGIN, may_publish
 from harness.auth.nodes import USERS, Nodes
 from harness.auth.sources import Settings
+from harness.broker import resident_bytes
 from harness.login import bearer
 from harness.transport import listener
 from harness.waiting import await_fact
@@ -187,6 +189,36 @@ def test_an_import_stays_within_its_tenant(site):
     assert "exists with another tenant" in guess.expect(400)["detail"]
 
 
+@pytest.fixture
+def small_broker(spawn, operator, tmp_path):
+    """Gives a function that imports, and checks the broker's peak memory afterwards."""
+    (file := tmp_path / "users.yml").write_text(yaml.safe_dump({"roles": ROLES}))
+    auth = {"way": "username", "datasource": "file", "conf-path": str(file)}
+    broker = spawn(conf=yaml.safe_dump({"auth": auth, "mqtt": {"limits": {"memory-max": "128MiB"}}} | operator.settings))
+    yield lambda body: bearer(broker, operator.token).request("POST", IMPORT, body)
+    assert resident_bytes(broker.process.pid, "VmHWM") < 128 << 20
+
+
+def test_what_does_not_fit_into_memory_max_is_refused(small_broker):
+    many = table(f"pump-{number}" for number in range(200_000))
+    assert "mqtt.limits.memory-max" in small_broker(many).expect(400)["detail"]
+    for filler in ("a ", ",", '"\n",'):
+        row = f"username,roles\npump,{filler * (5_000_000 // len(filler))}"
+        assert re.search("line 2: it is longer than 128 KiB|memory-max", small_broker(row.encode()).expect(400)["detail"])
+
+
+@pytest.mark.full
+def test_the_largest_imports_stay_within_memory_max(small_broker):
+    added = 0
+    for count in range(40_000, 0, -2000):
+        answer = small_broker(table(f"pump-{count}-{number}" for number in range(count)))
+        if answer.status == 200:
+            added += count
+        else:
+            assert "mqtt.limits.memory-max" in answer.expect(400)["detail"]
+    assert added >= 10_000
+
+
 def test_ctl_warns_of_a_tenant_that_does_not_exist(site, tmp_path):
     file = saved(tmp_path, f"username,random_password,tenant\na,{RANDOM},acme\nb,{RANDOM},acne\n")
     (warning,) = site.ctl.run("users", "import", file).stderr.splitlines()
@@ -257,6 +289,18 @@ def test_imported_users_reach_every_node_and_later_changes_win(nodes):
     assert nodes.api(0).post(IMPORT, table(["pump-0", "pump-1"], "pump")) == {"added": 0}
     assert all(nodes.admits(place, "pump-1", RANDOM) for place in range(4))
     assert nodes.admits(0, "pump-3999", RANDOM) and nodes.admits(0, "pump-2", "new")
+
+
+@pytest.mark.full
+def test_the_largest_import_stays_within_memory_max_on_every_node(tmp_path):
+    class SmallNodes(Nodes):
+        def spawn(self, place):
+            return super().spawn(place, mqtt={"limits": {"memory-max": "160MiB"}})
+
+    with contextlib.closing(SmallNodes(tmp_path, {"ann": "first"})) as nodes:
+        tables = (table((f"pump-{number}" for number in range(count)), "") for count in range(30_000, 0, -2000))
+        assert any(nodes.api(0).request("POST", IMPORT, body).status == 200 for body in tables)
+        assert max(resident_bytes(nodes[place].process.pid, "VmHWM") for place in range(3)) < 160 << 20
 
 
 @pytest.mark.full

@@ -3,6 +3,8 @@
 //!
 //! An import changes no user. The row of one that exists is skipped if its filled cells agree with that user, and is wrong otherwise.
 
+mod memory;
+
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -32,6 +34,7 @@ struct Import {
     /// A user without a password can log in with a certificate.
     has_certificates: bool,
     node_roles: NodeRoles,
+    is_clustered: bool,
 }
 
 impl Admin {
@@ -53,9 +56,11 @@ impl Admin {
             let Table {
                 rows,
                 ignored_columns,
-            } = blocking(move || user_table::read(&table))
-                .await
-                .map_err(refused)?;
+            } = blocking(move || {
+                memory::check_table(&table).and_then(|()| user_table::read(&table))
+            })
+            .await
+            .map_err(refused)?;
             if !ignored_columns.is_empty() {
                 log::warn!(columns:? = ignored_columns; "an import of users ignores columns");
             }
@@ -68,6 +73,7 @@ impl Admin {
                 rows,
                 tenant,
                 node_roles,
+                is_clustered: cluster.is_some(),
             };
             let Some(cluster) = cluster else {
                 return blocking(move || import.add_to_file(&loader)).await;
@@ -136,6 +142,9 @@ impl Import {
     /// The present users, and the entries to add. Rules of a new user's name stay.
     fn entries(&self, loader: &Loader) -> Result<(Arc<Document>, Entries), EditError> {
         let document = loader.users().map_err(|error| file::unsupported(&error))?;
+        let is_new = |row: &&Row| account(&document, &row.name).is_none();
+        let new = self.rows.iter().filter(is_new);
+        memory::check_file(&document, new, self.is_clustered).map_err(refused)?;
         self.check(&document)?;
         let (mut entries, mut problems) = (Entries::new(), Problems::default());
         let scheme = document.scheme();
