@@ -6,6 +6,8 @@
 //!   client.
 //! * Rules apply to topics and names as the client writes them, also if they are given in their qualified form. Only a rule
 //!   that begins with `$tenants/` lets a client without a tenant use a tenant's topics.
+//! * A topic that begins with `$` must be allowed twice: by all rules, and without the grants that begin with a wildcard. So
+//!   such a rule grants nothing there, and still refuses what it would refuse elsewhere.
 //! * Judging takes no lock, and allocates only for such a client.
 
 mod index;
@@ -19,6 +21,7 @@ use std::sync::Arc;
 use corqtt_codec::namespace::{self, ALL_TENANTS, SHARE_PREFIX};
 
 pub use rule::{Matching, Names, Permission, Rule};
+use rules::Grants;
 pub use rules::Rules;
 
 /// What a client does with a topic.
@@ -35,8 +38,9 @@ pub enum Action {
 pub struct Acl {
     list: Box<[Arc<Rules>]>,
     source: Arc<Rules>,
-    /// Each is judged on its own, like `source`, and can only allow more.
-    roles: Box<[Arc<Rules>]>,
+    /// The rules of each role, and those of `source` without its common grants. Each is judged on its own, like `source`, and
+    /// can only allow more.
+    alternatives: Box<[Arc<Rules>]>,
     /// False if the client has chosen its user name freely.
     trusts_username: bool,
 }
@@ -58,8 +62,8 @@ impl Acl {
     pub fn new(list: Vec<Arc<Rules>>, source: Arc<Rules>) -> Self {
         Self {
             list: list.into(),
+            alternatives: source.own().into_iter().collect(),
             source,
-            roles: Box::default(),
             trusts_username: true,
         }
     }
@@ -67,8 +71,11 @@ impl Acl {
     /// Also allows whatever one of `roles` would allow in place of the source's rules.
     #[must_use]
     pub fn with_roles(self, roles: Vec<Arc<Rules>>) -> Self {
-        let roles = roles.into();
-        Self { roles, ..self }
+        let alternatives = roles.into_iter().chain(self.alternatives).collect();
+        Self {
+            alternatives,
+            ..self
+        }
     }
 
     /// Judges the client as one without a user name, to which `%u` grants nothing.
@@ -118,8 +125,8 @@ impl Acl {
     pub fn judge(&self, action: Action, topic: &str, names: Names<'_>) -> Decision<'_> {
         let names = self.trusted(names);
         self.judge_each(|layers| {
-            as_written(topic, names, |topic, names| {
-                layers.judge(action, topic, names)
+            as_written(topic, names, |topic, names, grants| {
+                layers.judge(action, topic, names, grants)
             })
         })
     }
@@ -137,8 +144,8 @@ impl Acl {
         }
         let filter = shared.map_or(full, |(_, filter)| filter);
         self.judge_each(|layers| {
-            as_written(filter, names, |filter, names| {
-                layers.judge_filter(filter, names)
+            as_written(filter, names, |filter, names, grants| {
+                layers.judge_filter(filter, names, grants)
             })
         })
     }
@@ -152,18 +159,18 @@ impl Acl {
         (!decision.allowed && decision.rule.is_some()).then_some(decision)
     }
 
-    /// The decision of the list, or else the first that allows among those of the source and of the roles.
+    /// The decision of the list, or else the first that allows among those of the source and of the alternatives.
     #[inline]
     fn judge_each<'a>(&'a self, judge: impl Fn(Layers<'a>) -> Decision<'a>) -> Decision<'a> {
         let (list, source) = (&*self.list, &*self.source);
         let mut decision = judge(Layers { list, source });
-        for source in &self.roles {
+        for source in &self.alternatives {
             if decision.allowed || decision.by_list {
                 break;
             }
-            let of_role = judge(Layers { list: &[], source });
-            if of_role.allowed || decision.rule.is_none() {
-                decision = of_role;
+            let other = judge(Layers { list: &[], source });
+            if other.allowed || decision.rule.is_none() {
+                decision = other;
             }
         }
         decision
@@ -179,21 +186,28 @@ impl Acl {
             }
             _ => return false,
         };
+        let grants = match filter.starts_with('$') {
+            true => Grants::OfDollarTopics,
+            false => Grants::All,
+        };
         // `None`: these rules do not cover the filter, and forbid no part of it
         let reads_all = |rules: &Arc<Rules>| {
-            let covering = rules.decide(Action::Read, filter, names);
+            let covering = rules.decide(Action::Read, filter, names, Grants::All);
             match rules.exception(false, filter, covering, names) {
                 Some(_) => Some(false),
-                None => covering.map(|rule| rule.permission().allows(Action::Read)),
+                None => covering.map(|rule| {
+                    rule.permission().allows(Action::Read)
+                        && rules.counts(rule, Action::Read, grants)
+                }),
             }
         };
         let by_list = self.list.iter().find_map(reads_all);
         by_list.unwrap_or_else(|| self.granting().any(|rules| reads_all(rules) == Some(true)))
     }
 
-    /// The rules of the source, and those of each role.
+    /// The rules of the source, and the alternatives.
     fn granting(&self) -> impl Iterator<Item = &Arc<Rules>> {
-        [&self.source].into_iter().chain(&self.roles)
+        [&self.source].into_iter().chain(&self.alternatives)
     }
 
     fn layers(&self) -> impl Iterator<Item = &Rules> {
@@ -212,8 +226,8 @@ struct Layers<'a> {
 }
 
 impl<'a> Layers<'a> {
-    fn judge(self, action: Action, topic: &str, names: Names<'_>) -> Decision<'a> {
-        self.first_match(action, |rules| rules.decide(action, topic, names))
+    fn judge(self, action: Action, topic: &str, names: Names<'_>, grants: Grants) -> Decision<'a> {
+        self.first_match(action, |rules| rules.decide(action, topic, names, grants))
     }
 
     #[inline]
@@ -232,8 +246,8 @@ impl<'a> Layers<'a> {
         }
     }
 
-    fn judge_filter(self, filter: &str, names: Names<'_>) -> Decision<'a> {
-        let decision = self.judge(Action::Read, filter, names);
+    fn judge_filter(self, filter: &str, names: Names<'_>, grants: Grants) -> Decision<'a> {
+        let decision = self.judge(Action::Read, filter, names, grants);
         if decision.allowed || decision.by_list || self.source.matching() != Matching::Mosquitto {
             return decision;
         }
@@ -266,14 +280,17 @@ fn unqualified(names: Names<'_>) -> (Option<&str>, Names<'_>) {
 fn as_written<'a>(
     subject: &str,
     names: Names<'_>,
-    judge: impl Fn(&str, Names<'_>) -> Decision<'a>,
+    judge: impl Fn(&str, Names<'_>, Grants) -> Decision<'a>,
 ) -> Decision<'a> {
     let (own, names) = unqualified(names);
-    if namespace::without_marker(subject).is_none() {
-        return judge(subject, names);
+    // a qualified subject begins with `$` too
+    if !subject.starts_with('$') {
+        return judge(subject, names, Grants::All);
     }
-    let mut decision = judge(&namespace::written(own, subject), names);
+    let written = namespace::written(own, subject);
+    let mut decision = judge(&written, names, Grants::All);
     let is_permitted = match own {
+        _ if namespace::without_marker(subject).is_none() => true,
         Some(_) => namespace::split_topic(subject).0 == own,
         None => decision
             .rule
@@ -281,6 +298,10 @@ fn as_written<'a>(
     };
     if decision.allowed && !is_permitted {
         (decision.allowed, decision.rule) = (false, None);
+    }
+    let is_named = |rule: &Rule| rule.filter().starts_with('$');
+    if decision.allowed && written.starts_with('$') && !decision.rule.is_some_and(is_named) {
+        return judge(&written, names, Grants::OfDollarTopics);
     }
     decision
 }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads the rules that stand in files, and names those that cannot work.
 
+use std::borrow::Borrow;
 use std::fmt::Display;
 use std::path::Path;
 
@@ -23,6 +24,14 @@ impl Warnings {
 
     pub(super) fn into_lines(self) -> Vec<String> {
         self.0
+    }
+}
+
+/// The first [`WARNINGS_MAX`] names, and the number of the others.
+pub(super) fn first_of(names: &[impl Borrow<str>]) -> String {
+    match names.split_at(names.len().min(WARNINGS_MAX)) {
+        (all, []) => all.join(", "),
+        (first, rest) => format!("{} and {} more", first.join(", "), rest.len()),
     }
 }
 

@@ -32,13 +32,14 @@ struct RulesEntry {
     clients: Selector,
     /// `None`: it has no filters, and allows everything.
     rules: Option<Arc<Rules>>,
+    line: usize,
 }
 
 /// The entries of `acl` that apply to one client.
 pub(super) enum Layers {
     /// The first of them allows everything.
     AllowAll,
-    /// They decide every topic, so the source need not be asked.
+    /// The last of them has a rule for `#`, so the source is not asked.
     Complete(Vec<Arc<Rules>>),
     /// The source decides the topics that they do not match.
     Partial(Vec<Arc<Rules>>),
@@ -76,11 +77,13 @@ impl List {
             });
         }
         for item in root.take("acl").items() {
+            let line = item.line();
             let mut entry = item.block();
             let rules = read_rules(entry.take("filters"), path, &mut warnings);
             list.rules.push(RulesEntry {
                 clients: Selector::read(&mut entry),
                 rules: (!rules.is_empty()).then(|| Arc::new(Rules::new(rules, COMQTT_MATCHING))),
+                line,
             });
         }
         list.warnings = warnings.into_lines();
@@ -95,9 +98,10 @@ impl List {
         !self.rules.is_empty()
     }
 
-    /// The rules of each entry that has some.
-    pub(super) fn rule_sets(&self) -> impl Iterator<Item = &Rules> {
-        self.rules.iter().filter_map(|entry| entry.rules.as_deref())
+    /// The line and the rules of each entry that has some.
+    pub(super) fn rule_sets(&self) -> impl Iterator<Item = (usize, &Rules)> {
+        let entries = self.rules.iter();
+        entries.filter_map(|entry| Some((entry.line, entry.rules.as_deref()?)))
     }
 
     /// Whether an entry admits clients without a password.

@@ -55,10 +55,13 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// The client may use every topic that `#` covers.
+    /// The client may use every topic, also those that begin with `$`, but no other tenant's.
     #[must_use]
     pub fn all_topics() -> Self {
-        Self::no_topics().rule("#", Permission::ReadWrite)
+        Self {
+            rules: vec![Rule::everything()],
+            ..Self::no_topics()
+        }
     }
 
     /// The client may use no topic until a [`rule`](Self::rule) says so.
@@ -71,8 +74,8 @@ impl Grant {
     }
 
     /// Adds a rule, as in a users file: the longest matching filter decides, unless it reaches beyond a matching `Deny`.
-    /// `%c` and `%u` are the client id and the user name. Prefer these to names that are pasted into the filter, since a name
-    /// may contain a wildcard.
+    /// A leading wildcard grants no topic that begins with `$`. `%c` and `%u` are the client id and the user name. Prefer
+    /// these to names that are pasted into the filter, since a name may contain a wildcard.
     #[must_use]
     pub fn rule(mut self, filter: &str, permission: Permission) -> Self {
         self.rules.push(Rule::new(filter, permission));

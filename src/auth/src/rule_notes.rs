@@ -2,13 +2,17 @@
 //! What `--check` says about rules that are valid, but may decide otherwise than their author expects.
 
 use std::collections::HashSet;
+use std::fmt::Display;
 
 use corqtt_settings::Settings;
-use corqtt_topics::acl::{Permission, Rule, Rules};
+use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
 
 use crate::config::{Config, SourceFile, SourceUsage};
-use crate::file_rules::WARNINGS_MAX;
-use crate::source::Users;
+use crate::file_rules::{WARNINGS_MAX, first_of};
+use crate::source::{COMQTT_MATCHING, Users, further_gains};
+
+const DOLLAR_ADVICE: &str = "a rule that begins with # or + no longer grants topics that begin with $; before you upgrade, add a rule for those that a client uses, or it loses them and their queued messages: \"$SYS/#\": read for statistics, presence events and bridges' states, \"$sparkplug/#\": read for birth certificates, \"$SYS/broker/connection/%c/state\": readwrite for another broker's bridge";
+const PREFIX_ADVICE: &str = "prefix-match is not written, so a rule also forbids below its topic what it does not allow: \"a/cmd\": read refuses a publish to a/cmd/ack in spite of \"a/#\": write; write prefix-match: false for plain topic filters, or true for comqtt's prefixes";
 
 impl Config {
     /// Notes on the rules in the sources' files. `settings` are those that this was read from.
@@ -17,17 +21,20 @@ impl Config {
         let (mut all, mut has_unchecked_ids) = (Vec::new(), false);
         let sources = self.sources.iter().zip(&settings.sources.sources);
         for (index, ((_, file), (_, of_source))) in sources.enumerate() {
-            let Some(path) = of_source
-                .source_file
-                .as_ref()
-                .filter(|_| file.judges_rules())
-            else {
+            if !file.judges_rules() {
+                continue;
+            }
+            let Some(path) = &of_source.source_file else {
+                all.extend(unseen_rules(file));
                 continue;
             };
             let mut notes = overruled_grants(&file.rule_sets());
             notes.extend(delayed_rules(&file.rule_sets()));
             notes.extend(file.source.files().into_iter().flat_map(replaced_grants));
             notes.truncate(WARNINGS_MAX);
+            notes.extend(file.source.files().into_iter().flat_map(further_gains));
+            notes.extend(leading_wildcards(file));
+            notes.extend(unseen_rules(file));
             let usage = SourceUsage::new(settings, index);
             if usage.has_unchecked_ids(file) {
                 notes.extend(trusted_ids(&file.rule_sets_with_chosen_ids()));
@@ -43,10 +50,13 @@ impl Config {
                     .map(|note| format!("{}: {note}", path.display())),
             );
         }
-        let of_list = |rules| ("an entry of the black and white list".to_owned(), rules);
+        let of_list = |(line, rules)| (format!("line {line} of the black and white list"), rules);
         let of_list = Vec::from_iter(self.list.rule_sets().map(of_list));
         all.extend(overruled_grants(&of_list));
         all.extend(delayed_rules(&of_list));
+        let wildcards =
+            (of_list.iter()).filter_map(|(owner, rules)| wildcard_grant(owner, rules, &[]));
+        all.extend(dollar_note(&Vec::from_iter(wildcards)));
         if has_unchecked_ids {
             all.extend(trusted_ids(&of_list));
         }
@@ -102,6 +112,61 @@ impl SourceFile {
         sets.retain(|(owner, _)| !exempt.contains(owner));
         sets
     }
+}
+
+/// Names the grants in the source's files that begin with a wildcard. The users come last, since they may be many.
+fn leading_wildcards(file: &SourceFile) -> Option<String> {
+    let users = file.source.files();
+    let common = users.map_or(&[][..], |users| users.common.rules());
+    let anonymous = file.anonymous_rules.as_deref();
+    let mut found = Vec::new();
+    found.extend(users.and_then(|users| wildcard_grant("all users", &users.common, &[])));
+    found.extend(anonymous.and_then(|rules| wildcard_grant("anonymous clients", rules, &[])));
+    for (name, role) in file.roles() {
+        found.extend(wildcard_grant(
+            format_args!("the role {name}"),
+            &role.rules,
+            &[],
+        ));
+    }
+    for (name, rules) in users.into_iter().flat_map(Users::rules_by_user) {
+        found.extend(wildcard_grant(
+            format_args!("the user {name}"),
+            rules,
+            common,
+        ));
+    }
+    dollar_note(&found)
+}
+
+fn dollar_note(grants: &[String]) -> Option<String> {
+    (!grants.is_empty()).then(|| format!("{}: {DOLLAR_ADVICE}", first_of(grants)))
+}
+
+/// Names the first grant that begins with a wildcard, and is not among the `named` ones.
+fn wildcard_grant(owner: impl Display, rules: &Rules, named: &[Rule]) -> Option<String> {
+    let rule = rules.rules().iter().find(|rule| {
+        rule.withholds_dollar_topics(rules.matching())
+            && rule.permission() != Permission::Deny
+            && !rule.is_malformed()
+            && !named.contains(rule)
+    })?;
+    Some(format!("the rule {:?} for {owner}", rule.filter()))
+}
+
+/// What may apply to the rules of a server, a token or a hook.
+fn unseen_rules(file: &SourceFile) -> Vec<String> {
+    let (mut notes, matching) = (Vec::new(), file.source.matching());
+    if matching.is_some_and(|matching| matching != Matching::LongestPrefix) {
+        let place = file.source.place();
+        notes.push(format!(
+            "look through the rules from {place}, which this check cannot see: {DOLLAR_ADVICE}"
+        ));
+    }
+    if matching == Some(COMQTT_MATCHING) {
+        notes.push(PREFIX_ADVICE.to_owned());
+    }
+    notes
 }
 
 /// Names each grant that depends on `%c` alone.

@@ -2,6 +2,7 @@
 //! Where users and rules come from. A source only fetches: caching, timeouts and hashing are the caller's.
 
 mod contents;
+mod gains;
 mod hook;
 mod http;
 #[cfg_attr(not(feature = "full"), path = "source/no_jwt.rs")]
@@ -42,6 +43,7 @@ use super::refusal::Refusal;
 
 #[cfg(feature = "full")]
 pub(super) use self::redis::Redis;
+pub(super) use gains::further_gains;
 pub(super) use hook::Hook;
 pub(super) use http::{Attempt, Http};
 pub(super) use jwt::{Jwt, KeyRing};
@@ -68,6 +70,9 @@ pub(super) trait Source: Send {
     fn rules<'a>(&'a self, _key: &'a str) -> Lookup<'a, Arc<Rules>> {
         Box::pin(async { Ok(no_rules()) })
     }
+
+    /// How the rules match that only a lookup or a login brings. `None`: all rules are in files.
+    fn matching(&self) -> Option<Matching>;
 
     /// `Some` for a source whose users are in files.
     fn files(&self) -> Option<&Users> {

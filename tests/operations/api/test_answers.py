@@ -94,7 +94,7 @@ def test_check_says_what_the_broker_does(served, devices, user):
     pump, state, deep = devices.connect(broker, name, username=user), f"$SYS/broker/connection/{name}/state", "a/" * 200
     assert [check(topic) for topic in ("a", state, "$SYS/x")] == [(True, "file"), (True, "file"), (False, "broker")]
     assert [reason_of_publish(pump, topic) < 0x80 for topic in ("a", state, "$SYS/x")] == [True, True, False]
-    assert "as an ordinary topic" in api.get(CHECK, username=user, topic="$tenants/acme/x", action="publish")["reason"]
+    assert check("$tenants/acme/x") == (False, "file")
     assert [check(deep), check(deep, "subscribe")] == [(False, "broker")] * 2
     pump.send(packets.subscribe(V5, pump.pid(), (deep, 1)))
     assert pump.expect(packets.SUBACK).codes == [0x8F]

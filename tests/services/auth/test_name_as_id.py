@@ -169,7 +169,7 @@ def test_a_session_that_is_left_behind_on_another_node_is_named_until_it_ends(tm
 
 
 def test_no_will_reports_the_state_of_the_id_that_was_sent(open_site):
-    site = open_site(users_file({"ann": {}, "bob": {}}, acl={"#": "readwrite"}), listeners=imposing())
+    site = open_site(users_file({"ann": {}, "bob": {}}, acl={"$SYS/#": "readwrite"}), listeners=imposing())
     watcher = site.connect(login("bob"))
     watcher.subscribe("$SYS/broker/connection/#")
     for sent in ("bridge", "ann"):

@@ -13,6 +13,9 @@ from harness.auth.sources import WRITE
 from harness.broker import ROOT, binary
 from harness.transport import listener
 
+UNSEEN, NO_PREFIX_MATCH = "which this check cannot see", "prefix-match is not written"
+NO_DOLLAR = "no longer grants topics that begin with $"
+
 
 @pytest.fixture
 def check(tmp_path):
@@ -39,7 +42,9 @@ def test_every_sample_passes_the_check_without_a_warning(check, tmp_path, name):
     with_list = {"blacklist-path": str(ROOT / "configs/auth/blacklist.yml")}
     status, report = check(kind, re.sub(r"/etc/\w+/", "", text), auth=with_list)
     assert status == 0, report
-    assert "auth-mode username, acl-mode username" in report and "source.yml:" not in report
+    assert "auth-mode username, acl-mode username" in report
+    of_source = [line for line in report.splitlines() if "source.yml:" in line]
+    assert all(UNSEEN in line or NO_PREFIX_MATCH in line for line in of_source), report
 
 
 def test_a_path_in_a_sources_file_may_begin_at_the_folder_of_the_settings(check, tmp_path):
@@ -117,6 +122,61 @@ def test_the_check_names_the_rules_that_length_does_not_decide(check):
     assert 'for all users, the deny rule "+/+/key" wins over the longer rule "office/#"' in report
     assert 'for the user app, its own rule "fleet/cmd" replaces the common rule' in report
     assert "wins over" not in check("file", "acl: {'#': deny, 'office/#': read, office/+/key: deny}")[1]
+
+
+def test_the_check_names_every_user_who_gains_in_spite_of_a_common_grant(check):
+    users = {f"backend-{number:02}": {"password": "x", "acl": {"#": "readwrite"}} for number in range(25)}
+    others = {"reader": {"password": "x", "acl": {"#": "read"}}, "pump": {"password": "x", "acl": {"pumps/#": "write"}}}
+    status, report = check("file", yaml.safe_dump({"users": users | others, "acl": {"config/#": "read", "$SYS/#": "read"}}))
+    named = "\n".join(line for line in report.splitlines() if "who gain" in line)
+    assert status == 0 and 'the common rule "config/#" no longer limits' in named, report
+    assert all(name in named for name in users) and not any(word in named for word in (*others, "$SYS"))
+
+
+def test_the_check_names_each_grant_that_begins_with_a_wildcard(check, tmp_path):
+    text = """
+allow-anonymous: true
+anonymous-acl: {'#': read}
+acl: {'#': read}
+roles: {viewer: {'+/state': read}, guard: {'+/key': deny, a: read}}
+users: {ann: {password: x, acl: {'+/#': write}}, bob: {password: x, acl: {b: write}}}"""
+    (tmp_path / "list.yml").write_text("acl:\n- {username: ops, filters: {'#': read}}\n- {filters: {'#': deny}}")
+    status, report = check("file", text, auth={"blacklist-path": "list.yml"})
+    named = "\n".join(line for line in report.splitlines() if NO_DOLLAR in line)
+    assert status == 0 and re.findall(r'the rule "(\S+)" for ([\w ]+)', named) == [
+        ("#", "all users"),
+        ("#", "anonymous clients"),
+        ("+/state", "the role viewer"),
+        ("+/#", "the user ann"),
+        ("#", "line 2 of the black and white list"),
+    ], report
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "acl: {'a/#': read, '#': deny}",
+        "acl: {'#': read}\nprefix-match: true",
+        "acl: {'#': read}\nacl-mode: anonymous",
+        "mosquitto-passwords: passwd",
+        "mosquitto-passwords: passwd\nmosquitto-acl: acl",
+    ],
+)
+def test_the_check_names_no_wildcard_that_keeps_its_meaning(check, tmp_path, text):
+    (tmp_path / "passwd").write_text("ann:$6$AAAA$AAAA")
+    (tmp_path / "acl").write_text("user ann\ntopic #")
+    status, report = check("file", text)
+    assert status == 0 and NO_DOLLAR not in report, report
+
+
+@pytest.mark.parametrize("kind", ["redis", "mysql", "postgresql", "http", "jwt"])
+def test_the_check_names_each_source_whose_rules_it_cannot_see(check, tmp_path, kind):
+    (tmp_path / "jwt.secret").write_text("x" * 32)
+    text = re.sub(r"/etc/\w+/", "", (ROOT / f"configs/auth/{kind}.yml").read_text())
+    cases = {"": (True, kind != "jwt"), "prefix-match: false": (True, False), "prefix-match: true": (False, False)}
+    for more, expected in cases.items():
+        status, report = check(kind, f"{text}\n{more}")
+        assert status == 0 and (UNSEEN in report and NO_DOLLAR in report, NO_PREFIX_MATCH in report) == expected, report
 
 
 @pytest.mark.parametrize(

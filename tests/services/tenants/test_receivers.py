@@ -13,7 +13,7 @@ from harness.bridges.brokers import bridge, report, rule
 from harness.login import bearer
 from harness.servers.receiver import Receiver
 from harness.tenants import NOT_AUTHORIZED, TENANTS, listeners, received
-from harness.wire import opened, persistent
+from harness.wire import SUBACK, opened, persistent, subscribe
 
 USERS = {
     "back-end": {"password": "x", "acl": {"$tenants/#": 3, "$tenants/bolt/secret": 0, "#": 3}},
@@ -39,7 +39,8 @@ def test_only_an_explicit_rule_reaches_other_tenants(spawn, clients, tmp_path):
     back_end.subscribe("$tenants/+/#", 1)
     of_acme.subscribe("$share/g/$tenants/acme/+")
     plain.subscribe("#")
-    plain.subscribe("$tenants/#")
+    plain.send(subscribe(V5, plain.pid(), ("$tenants/#", 0)))
+    assert plain.expect(SUBACK).codes == [NOT_AUTHORIZED]
     for tenant, device in devices.items():
         device.subscribe("command", 1)
         device.subscribe("$tenants/#")
@@ -51,8 +52,7 @@ def test_only_an_explicit_rule_reaches_other_tenants(spawn, clients, tmp_path):
     assert (received(back_end, "first"), received(of_acme, "second")) == ([], [])
     assert sorted(received(plain)) == [("first", b"end"), ("second", b"end")]
     assert of_acme.publish("$tenants/acme/command", b"forged", qos=1).reason == NOT_AUTHORIZED
-    plain.publish("$tenants/acme/command", b"forged")
-    assert plain.expect_message().payload == b"forged"
+    assert plain.publish("$tenants/acme/command", b"forged", qos=1).reason == NOT_AUTHORIZED
     publisher = clients.connect(node, None, "second", username="back-end", password=b"x")
     assert publisher.publish("$tenants/nobody/command", qos=1).reason >= 0x80
     assert publisher.publish("$tenants/acme/command", b"go", qos=1).reason == 0

@@ -9,9 +9,10 @@ use super::Action;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Matching {
     /// The longest filter in bytes; on a tie, the one that refuses. But a matching `Deny` wins over a longer rule, unless that
-    /// rule lies wholly inside it. Wildcards match `$` topics too.
+    /// rule lies wholly inside it. A leading wildcard grants no `$` topic, but refuses there too.
     Longest,
-    /// As `Longest`, and a rule also matches all topics below it (`prefix-match`).
+    /// As in comqtt (`prefix-match`): as `Longest`, but a rule also matches all topics below it, and a leading wildcard grants
+    /// `$` topics too.
     LongestPrefix,
     /// As `Longest`, and a rule also refuses below it what it refuses on its own topics, unless a longer rule matches there.
     /// This suits rules that may have been written for either of the two above.
@@ -101,6 +102,8 @@ pub struct Rule {
     has_names: bool,
     /// The rule is a `pattern` line of mosquitto, which ranks below the other rules in mosquitto's matching.
     is_pattern: bool,
+    /// The rule is [`Rule::everything`].
+    is_everything: bool,
     /// The rule is a `Deny` that may win over a longer rule of its set. [`super::Rules::new`] finds that out.
     pub(super) overrules_longer: bool,
     /// The index of the first level that is invalid in a topic filter.
@@ -142,6 +145,15 @@ impl Rule {
         }
     }
 
+    /// Allows every topic. Unlike a written `#`, it grants those that begin with `$` too.
+    #[must_use]
+    pub fn everything() -> Self {
+        Self {
+            is_everything: true,
+            ..Self::new("#", Permission::ReadWrite)
+        }
+    }
+
     fn build(filter: &str, permission: Permission, has_names: bool) -> Self {
         let is_plain = |level: &&str| {
             !level.contains(['+', '#', '\0']) && (!has_names || split_at_name(level).is_none())
@@ -153,6 +165,7 @@ impl Rule {
             permission,
             has_names,
             is_pattern: false,
+            is_everything: false,
             overrules_longer: false,
             malformed_level: malformed_level(filter),
             prefix_bytes: with_separators.saturating_sub(1),
@@ -175,6 +188,14 @@ impl Rule {
     #[must_use]
     pub fn has_client_id(&self) -> bool {
         self.has_names && self.filter.contains("%c")
+    }
+
+    /// Whether the rule matches topics that begin with `$` by a leading wildcard, and so grants none of them.
+    #[must_use]
+    pub fn withholds_dollar_topics(&self, matching: Matching) -> bool {
+        matches!(matching, Matching::Longest | Matching::LongestRefusingBelow)
+            && self.filter.starts_with(['#', '+'])
+            && !self.is_everything
     }
 
     pub(super) const fn is_pattern(&self) -> bool {
@@ -235,7 +256,7 @@ impl Rule {
     }
 
     /// False only if no topic matches both rules, whatever the client's names are.
-    fn may_overlap(&self, other: &Self, covers_below: bool) -> bool {
+    pub(super) fn may_overlap(&self, other: &Self, covers_below: bool) -> bool {
         let varies = |level: &str| level == "+" || split_at_name(level).is_some();
         let (mut own, mut others) = (self.filter.split('/'), other.filter.split('/'));
         loop {

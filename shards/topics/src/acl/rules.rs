@@ -2,6 +2,7 @@
 //! A set of rules, compiled to find the one that decides.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use corqtt_codec::namespace::{ALL_TENANTS, SHARE_PREFIX};
 
@@ -24,6 +25,25 @@ pub struct Rules {
     index: Option<Box<Index>>,
     /// Those of the rules that begin with `$share/`, as a set of their own; `None` if there are none.
     of_groups: Option<Box<Self>>,
+    /// `None` unless a common grant among the rules may refuse what an own rule allows.
+    own: Option<Box<Own>>,
+}
+
+/// A user's own rules, apart from the common grants.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Own {
+    /// With the common `Deny` rules joined in.
+    rules: Arc<Rules>,
+    /// The common grants that may refuse what `rules` allow.
+    overridden: Box<[Rule]>,
+}
+
+/// Which grants count in a decision. A rule that refuses always counts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Grants {
+    All,
+    /// Only those that can grant a topic that begins with `$`.
+    OfDollarTopics,
 }
 
 impl Rules {
@@ -48,27 +68,41 @@ impl Rules {
             rules: rules.into(),
             matching,
             of_groups: None,
+            own: None,
         }
     }
 
     /// Compiles a user's `own` rules together with those of all users. An own rule replaces a common grant with the same
-    /// filter, except in mosquitto's matching, where grants add up.
+    /// filter, except in mosquitto's matching, where grants add up. An [`super::Acl`] with the result also allows what the own
+    /// rules allow with only the common `Deny` rules, so a common grant takes no right away.
     #[must_use]
     pub fn with_common(own: &[Rule], common: &[Rule], matching: Matching) -> Self {
+        if matching == Matching::Mosquitto {
+            return Self::new(own.iter().chain(common).cloned(), matching);
+        }
+        let is_deny = |rule: &&Rule| rule.permission() == Permission::Deny;
         let filters: HashSet<&str> = own.iter().map(Rule::filter).collect();
-        let stays = |rule: &&Rule| {
-            matching == Matching::Mosquitto
-                || rule.permission() == Permission::Deny
-                || !filters.contains(rule.filter())
-        };
-        let common = common.iter().filter(stays);
-        Self::new(own.iter().chain(common).cloned(), matching)
+        let grants = common.iter().filter(|rule| !is_deny(rule));
+        let grants = grants.filter(|rule| !filters.contains(rule.filter()));
+        let alone = Vec::from_iter(own.iter().chain(common.iter().filter(is_deny)));
+        let denies = Vec::from_iter(alone.iter().copied().filter(is_deny));
+        let limits =
+            |grant: &&Rule| (own.iter()).any(|rule| may_limit(grant, rule, &denies, matching));
+        let overridden: Box<[Rule]> = grants.clone().filter(limits).cloned().collect();
+        let own = (!overridden.is_empty()).then(|| Own {
+            rules: Self::new(alone.iter().copied().cloned(), matching).into(),
+            overridden,
+        });
+        Self {
+            own: own.map(Box::new),
+            ..Self::new(alone.into_iter().chain(grants).cloned(), matching)
+        }
     }
 
     /// Everything is allowed.
     #[must_use]
     pub fn allow_all() -> Self {
-        Self::new([Rule::new("#", Permission::ReadWrite)], Matching::Longest)
+        Self::new([Rule::everything()], Matching::Longest)
     }
 
     /// All rules, ordered by their literal prefix.
@@ -81,6 +115,17 @@ impl Rules {
     #[must_use]
     pub const fn matching(&self) -> Matching {
         self.matching
+    }
+
+    /// The common grants that would refuse something which the user's own rules allow.
+    #[must_use]
+    pub fn overridden(&self) -> &[Rule] {
+        self.own.as_ref().map_or(&[], |own| &own.overridden)
+    }
+
+    /// The rules without the common grants; `None` if they would allow nothing more.
+    pub(super) fn own(&self) -> Option<Arc<Self>> {
+        Some(self.own.as_ref()?.rules.clone())
     }
 
     /// Each `Deny` with each longer rule over which it wins on some topic.
@@ -124,11 +169,18 @@ impl Rules {
 
     /// The rule that decides who may join the group `$share/GROUP/FILTER`. A rule such as `#` has no say in that.
     pub(super) fn decide_group(&self, group: &str, names: Names<'_>) -> Option<&Rule> {
-        self.of_groups.as_ref()?.decide(Action::Read, group, names)
+        let rules = self.of_groups.as_ref()?;
+        rules.decide(Action::Read, group, names, Grants::All)
     }
 
     /// The rule that decides, among those that cover a topic or a filter.
-    pub(super) fn decide(&self, action: Action, subject: &str, names: Names<'_>) -> Option<&Rule> {
+    pub(super) fn decide(
+        &self,
+        action: Action,
+        subject: &str,
+        names: Names<'_>,
+        grants: Grants,
+    ) -> Option<&Rule> {
         let mut best: Option<(&Rule, (usize, bool))> = None;
         let mut may_be_overruled = false;
         self.for_candidates(subject, |rule| {
@@ -138,6 +190,7 @@ impl Rules {
             let is_best = best.is_none_or(|(_, best)| rank > best);
             if (is_best || rule.overrules_longer)
                 && self.relates(rule, Relation::Covers, subject, names, action)
+                && self.counts(rule, action, grants)
             {
                 may_be_overruled |= rule.overrules_longer;
                 if is_best {
@@ -147,14 +200,29 @@ impl Rules {
         });
         let (rule, _) = best?;
         if may_be_overruled && rule.permission().allows(action) {
-            return self.overruling(rule, subject, names).or(Some(rule));
+            let deny = self.overruling(rule, action, subject, names, grants);
+            return deny.or(Some(rule));
         }
         Some(rule)
     }
 
+    #[inline]
+    pub(super) fn counts(&self, rule: &Rule, action: Action, grants: Grants) -> bool {
+        grants == Grants::All
+            || !rule.permission().allows(action)
+            || !rule.withholds_dollar_topics(self.matching)
+    }
+
     /// The `Deny` that wins over `longest`, or over another rule of that length, among those that cover `subject`.
     #[inline(never)]
-    fn overruling(&self, longest: &Rule, subject: &str, names: Names<'_>) -> Option<&Rule> {
+    fn overruling(
+        &self,
+        longest: &Rule,
+        action: Action,
+        subject: &str,
+        names: Names<'_>,
+        grants: Grants,
+    ) -> Option<&Rule> {
         let covers_below = self.matching == Matching::LongestPrefix;
         let covers = |rule: &Rule| rule.is(Relation::Covers, subject, names, covers_below);
         let mut found = None;
@@ -167,6 +235,7 @@ impl Rules {
                     && !grant.is_malformed()
                     && !grant.is_inside(deny, covers_below)
                     && covers(grant)
+                    && self.counts(grant, action, grants)
                 {
                     found = Some(deny);
                 }
@@ -248,6 +317,26 @@ fn mark_denies(rules: &mut [Rule], matching: Matching) {
             && matching != Matching::Mosquitto
             && (is_large || rules.iter().any(overrules));
     }
+}
+
+/// False only if the `common` grant, in one set with the user's `own` rule and `denies`, refuses nothing that `own` allows.
+fn may_limit(common: &Rule, own: &Rule, denies: &[&Rule], matching: Matching) -> bool {
+    let (ours, theirs) = (own.permission(), common.permission());
+    if ours == Permission::Deny || own.is_malformed() || common.filter().len() < own.filter().len()
+    {
+        return false;
+    }
+    if common.filter().starts_with('$') && own.withholds_dollar_topics(matching) {
+        return false;
+    }
+    let allows_less = theirs != Permission::ReadWrite && theirs != ours;
+    // `own` is an exception to a `Deny` that wins once `common` is the longest
+    let ends_exception = |deny: &&Rule| {
+        overrules_longer(deny, common, matching)
+            && own.is_inside(deny, matching == Matching::LongestPrefix)
+    };
+    (common.is_malformed() || common.may_overlap(own, matching != Matching::Longest))
+        && (allows_less || denies.iter().any(ends_exception))
 }
 
 fn overrules_longer(deny: &Rule, grant: &Rule, matching: Matching) -> bool {

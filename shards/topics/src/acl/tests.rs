@@ -121,9 +121,50 @@ fn roles_allow_exactly_what_one_of_them_allows_alone() {
 #[test]
 fn a_rule_covers_what_is_below_it_only_with_prefix_match() {
     let listed = [("#", 3), ("secret", 0)];
-    assert!(reads(&acl(&listed), "secret/x") && reads(&acl(&listed), "$SYS/x"));
+    assert!(reads(&acl(&listed), "secret/x"));
     let prefix = Acl::new(Vec::new(), rules(&listed, Matching::LongestPrefix));
     assert!(!reads(&prefix, "secret/x") && reads(&prefix, "secrets"));
+}
+
+#[test]
+fn a_leading_wildcard_grants_no_dollar_topic_and_still_refuses_there() {
+    let all = acl(&[("#", 3), ("+/broker/uptime", 1)]);
+    assert!(!reads(&all, "$SYS/broker/uptime") && !writes(&all, "$x") && reads(&all, "a/$x"));
+    assert!(!subscribes(&all, "$SYS/#") && !all.reads_all_of("$SYS/#", ANN));
+    assert!(subscribes(&all, "$share/g/a/#") && !subscribes(&all, "$share/g/$SYS/#"));
+    let named = acl(&[("$SYS/#", 3), ("+/broker/uptime", 1), ("+/+/key", 0)]);
+    assert!(reads(&named, "$SYS/broker/uptime") && !writes(&named, "$SYS/broker/uptime"));
+    assert!(!reads(&named, "$SYS/broker/key"));
+}
+
+#[test]
+fn everything_and_comqtts_prefixes_include_dollar_topics() {
+    let prefixes = rules(&[("#", 3)], Matching::LongestPrefix);
+    for rules in [Arc::new(Rules::allow_all()), prefixes] {
+        let acl = Acl::new(Vec::new(), rules);
+        assert!(writes(&acl, "$x") && subscribes(&acl, "$SYS/#"));
+        assert!(acl.reads_all_of("$SYS/#", ANN));
+    }
+}
+
+#[test]
+fn only_a_common_grant_that_could_refuse_is_overridden() {
+    let rule = |(filter, access)| Rule::new(filter, Permission::from_number(access));
+    let common = [
+        ("telemetry/#", 2),
+        ("own/%u/#", 3),
+        ("$SYS/#", 1),
+        ("key", 0),
+    ]
+    .map(rule);
+    let of_user = |own| Rules::with_common(&[rule(own)], &common, Matching::Longest);
+    assert_eq!(of_user(("#", 3)).overridden(), &common[..1]);
+    for own in [("#", 2), ("plant/#", 3), ("telemetry/#", 3), ("#", 0)] {
+        assert!(of_user(own).own().is_none(), "{own:?}");
+    }
+    let acl = Acl::new(Vec::new(), of_user(("#", 3)).into());
+    assert!(reads(&acl, "telemetry/a") && acl.reads_all_of("telemetry/#", ANN));
+    assert!(!reads(&acl, "key") && !writes(&acl, "$SYS/x") && reads(&acl, "$SYS/x"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use corqtt_codec::namespace::ALL_TENANTS;
+use corqtt_codec::namespace::{self, ALL_TENANTS};
 use corqtt_port::auth::{LoginKey, Proof};
 use corqtt_settings::CertificateUser;
 use corqtt_topics::acl::{Action, Rule};
@@ -219,7 +219,13 @@ impl Policy {
             Action::Read => acl.judge_subscription(topic, names),
         };
         let Some(rule) = decision.rule else {
-            return Ok(Explanation::without_rule(false, "no rule matches"));
+            let reason = match namespace::split_share(topic).1.starts_with('$') {
+                true => {
+                    "no rule matches; a topic that begins with $ needs a rule that begins with $"
+                }
+                false => "no rule matches",
+            };
+            return Ok(Explanation::without_rule(false, reason));
         };
         let verb = if decision.allowed {
             "allows"

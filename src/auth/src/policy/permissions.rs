@@ -41,7 +41,10 @@ impl Policy {
 
     pub(super) async fn judge_will(&self, client: &Client, topic: &str) -> Result<(), Refusal> {
         // the token is gone, and allowed this topic at CONNECT
-        let all = ["#", "$tenants/#"].map(|filter| Rule::new(filter, Permission::ReadWrite));
+        let all = [
+            Rule::everything(),
+            Rule::new("$tenants/#", Permission::ReadWrite),
+        ];
         let of_token = || Arc::new(Rules::new(all, Matching::Longest));
         let Some(acl) = self
             .current_permissions(client, Purpose::Will, of_token)

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A program's `authenticate` hook as a source. Like a token, its answer holds the client's rules.
 
+use corqtt_topics::acl::Matching;
+
 use super::{Failure, Logins, Source};
 use crate::login_hook::{Authentication, Login, LoginHook};
 
@@ -20,6 +22,10 @@ impl Hook {
 }
 
 impl Source for Hook {
+    fn matching(&self) -> Option<Matching> {
+        Some(Matching::Longest)
+    }
+
     fn place(&self) -> String {
         "the hook authenticate".to_owned()
     }

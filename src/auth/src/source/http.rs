@@ -194,6 +194,10 @@ fn failure(error: reqwest::Error) -> Failure {
 }
 
 impl Source for Http {
+    fn matching(&self) -> Option<Matching> {
+        Some(self.matching)
+    }
+
     fn place(&self) -> String {
         match self.auth_url.as_ref().or(self.acl_url.as_ref()) {
             Some(url) => format!("HTTP service at {}", url.origin().ascii_serialization()),

@@ -419,6 +419,10 @@ impl Terms {
 }
 
 impl Source for Jwt {
+    fn matching(&self) -> Option<Matching> {
+        Some(self.0.matching)
+    }
+
     fn place(&self) -> String {
         match &self.0.origin {
             KeyOrigin::File(_) => "JSON Web Tokens".to_owned(),

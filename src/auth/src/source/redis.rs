@@ -150,6 +150,10 @@ fn read_tls(block: &mut Block<'_>) -> Option<RedisTlsSettings> {
 }
 
 impl Source for Redis {
+    fn matching(&self) -> Option<Matching> {
+        Some(self.matching)
+    }
+
     fn place(&self) -> String {
         format!("Redis at {}", self.connection.place())
     }

@@ -237,6 +237,10 @@ impl<D: Database> Drop for Sql<D> {
 }
 
 impl<D: Database> Source for Sql<D> {
+    fn matching(&self) -> Option<Matching> {
+        Some(self.matching)
+    }
+
     fn place(&self) -> String {
         self.pool.database().place()
     }

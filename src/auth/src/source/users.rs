@@ -5,9 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use corqtt_settings::side_file::Block;
-use corqtt_topics::acl::{Matching, Rules};
+use corqtt_topics::acl::{Matching, Rule, Rules};
 
 use super::contents::Contents;
+use super::gains::gain_warnings;
 use super::user_records::{Member, Records, digest_of_rules};
 use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
 use crate::edit::Listed;
@@ -71,7 +72,7 @@ impl Users {
                 "there is no mosquitto-acl, so every user may use every topic, as in mosquitto"
                     .to_owned(),
             );
-            contents.patterns = Rules::allow_all().rules().to_vec();
+            contents.patterns = vec![Rule::everything()];
         }
         let nameless = contents.drafts.get("").into_iter().flat_map(|it| &it.rules);
         let anonymous = Rules::new(nameless.chain(&contents.patterns).cloned(), matching);
@@ -94,7 +95,7 @@ impl Users {
         let (common, patterns) = (contents.common, contents.patterns);
         let of_users = records.all().iter().map(|record| record.digest);
         let of_patterns = digest_of_rules("patterns", "", &patterns);
-        Self {
+        let users = Self {
             place: format!("{count} users of {}", path.display()),
             digests: (
                 of_users.fold(0, u64::wrapping_add),
@@ -106,7 +107,9 @@ impl Users {
             roles: contents.roles,
             is_of_mosquitto: passwords.is_present(),
             scheme,
-        }
+        };
+        warnings.extend(gain_warnings(&users));
+        users
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
@@ -143,6 +146,10 @@ impl Users {
 }
 
 impl Source for Users {
+    fn matching(&self) -> Option<Matching> {
+        None
+    }
+
     fn files(&self) -> Option<&Self> {
         Some(self)
     }

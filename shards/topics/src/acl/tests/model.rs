@@ -55,31 +55,35 @@ fn matches(listed: &Plain, matching: Matching, subject: &str, names: Names<'_>) 
     matches
 }
 
-fn longest(matches: &[Match]) -> impl Iterator<Item = &Match> {
-    let bytes = matches.iter().map(|rule| rule.bytes).max();
-    matches.iter().filter(move |rule| Some(rule.bytes) == bytes)
-}
-
-/// The decision of 0.6.0, in which only length counts. `None`: no rule matches.
-fn by_length(matches: &[Match], matching: Matching, bit: i64) -> Option<bool> {
+/// The decision of 0.7.0 by one set of rules. `None`: no rule matches.
+fn decide(
+    listed: &Plain,
+    matching: Matching,
+    bit: i64,
+    subject: &str,
+    names: Names<'_>,
+) -> Option<bool> {
+    let exact = matches(listed, matching, subject, names);
     if matching == Matching::Mosquitto {
-        let is_denied = matches.iter().any(|rule| rule.access == 0);
-        let is_granted = matches.iter().any(|rule| rule.access & bit != 0);
+        let is_denied = exact.iter().any(|rule| rule.access == 0);
+        let is_granted = exact.iter().any(|rule| rule.access & bit != 0);
         return (is_denied || is_granted).then_some(!is_denied);
     }
-    (!matches.is_empty()).then(|| longest(matches).all(|rule| rule.access & bit != 0))
-}
-
-/// The documented decision.
-fn documented(matches: &[Match], matching: Matching, bit: i64) -> Option<bool> {
-    let is_exception = |deny: &Match| {
-        longest(matches).all(|rule| {
-            let inner = Vec::from_iter(rule.levels.iter().map(String::as_str));
-            covers(&deny.levels, &inner)
-        })
-    };
-    let mut denies = matches.iter().filter(|rule| rule.access == 0);
-    by_length(matches, matching, bit).map(|is_allowed| is_allowed && denies.all(is_exception))
+    let mut below = Vec::new();
+    if matching == Matching::LongestRefusingBelow {
+        below = matches(listed, Matching::LongestPrefix, subject, names);
+        below.retain(|rule| rule.access & bit == 0);
+    }
+    let bytes = exact.iter().chain(&below).map(|rule| rule.bytes).max()?;
+    let mut longest = exact
+        .iter()
+        .chain(&below)
+        .filter(|rule| rule.bytes == bytes);
+    Some(longest.all(|rule| {
+        let inner = Vec::from_iter(rule.levels.iter().map(String::as_str));
+        let mut denies = exact.iter().filter(|rule| rule.access == 0);
+        rule.access & bit != 0 && denies.all(|deny| covers(&deny.levels, &inner))
+    }))
 }
 
 fn covers(rule: &[String], subject: &[&str]) -> bool {
@@ -127,12 +131,13 @@ impl Random {
     }
 }
 
-/// One client with an entry of the list, rules of its own, and those of all users.
+/// One client with an entry of the list, rules of its own, a role, and the rules of all users.
 struct Case {
     matching: Matching,
     names: Names<'static>,
     list: Plain,
     own: Plain,
+    role: Plain,
     common: Plain,
 }
 
@@ -143,7 +148,9 @@ impl Case {
         Self {
             matching: random.pick(&[
                 Matching::Longest,
+                Matching::Longest,
                 Matching::LongestPrefix,
+                Matching::LongestRefusingBelow,
                 Matching::Mosquitto,
             ]),
             names: Names {
@@ -152,87 +159,123 @@ impl Case {
             },
             list: random.rules(3),
             own: random.rules(count_max),
+            role: random.rules(3),
             common: random.rules(count_max),
         }
     }
 
     fn compile(&self) -> Acl {
-        let [list, own, common] = [&self.list, &self.own, &self.common].map(|listed| {
+        let sets = [&self.list, &self.own, &self.common, &self.of_role()];
+        let [list, own, common, role] = sets.map(|listed| {
             let rule = |(filter, access): &(String, i64)| {
                 Rule::new(filter, Permission::from_number(*access))
             };
             Vec::from_iter(listed.iter().map(rule))
         });
+        let list = vec![Arc::new(Rules::new(list, Matching::LongestRefusingBelow))];
         Acl::new(
-            vec![Arc::new(Rules::new(list, Matching::Longest))],
-            Arc::new(Rules::with_common(&own, &common, self.matching)),
+            list,
+            Rules::with_common(&own, &common, self.matching).into(),
         )
+        .with_roles(vec![Rules::new(role, self.matching).into()])
     }
 
-    fn is_replaced(&self, (filter, access): &(String, i64)) -> bool {
-        let has_own = self.own.iter().any(|(own, _)| own == filter);
-        self.matching != Matching::Mosquitto && *access != 0 && has_own
+    fn of_role(&self) -> Plain {
+        [self.role.clone(), denies(&self.own), denies(&self.common)].concat()
     }
 
-    fn decide(
-        &self,
-        decide: fn(&[Match], Matching, i64) -> Option<bool>,
-        common: Plain,
-        bit: i64,
-        subject: &str,
-    ) -> Option<bool> {
-        let source = [self.own.clone(), common].concat();
-        let layers = [(&self.list, Matching::Longest), (&source, self.matching)];
+    /// An own rule replaces a common grant with the same filter.
+    fn joined(&self) -> Plain {
+        let stays = |(filter, access): &&(String, i64)| {
+            let has_own = self.own.iter().any(|(own, _)| own == filter);
+            self.matching == Matching::Mosquitto || *access == 0 || !has_own
+        };
+        let common = self.common.iter().filter(stays);
+        self.own.iter().chain(common).cloned().collect()
+    }
+
+    /// The decision of 0.7.0 by the list and one set. With `is_strict`, grants that begin with a wildcard are left out for
+    /// a `$` topic, unless they are comqtt's prefixes.
+    fn decide(&self, set: &Plain, bit: i64, subject: &str, is_strict: bool) -> Option<bool> {
+        let layers = [
+            (&self.list, Matching::LongestRefusingBelow),
+            (set, self.matching),
+        ];
         layers.into_iter().find_map(|(listed, matching)| {
-            decide(
-                &matches(listed, matching, subject, self.names),
-                matching,
-                bit,
-            )
+            let mut listed = listed.clone();
+            if is_strict && subject.starts_with('$') && matching != Matching::LongestPrefix {
+                listed.retain(|(filter, access)| {
+                    access & bit == 0 || !filter.starts_with(['#', '+'])
+                });
+            }
+            decide(&listed, matching, bit, subject, self.names)
         })
     }
 
-    fn expected(&self, bit: i64, subject: &str) -> Option<bool> {
-        let kept = self.common.iter().filter(|rule| !self.is_replaced(rule));
-        self.decide(documented, kept.cloned().collect(), bit, subject)
-    }
-
     fn was_allowed(&self, bit: i64, subject: &str) -> bool {
-        self.decide(by_length, self.common.clone(), bit, subject) == Some(true)
+        let allows = |set: &Plain| self.decide(set, bit, subject, false) == Some(true);
+        allows(&self.joined()) || allows(&self.of_role())
     }
 
-    /// Whether a common grant that covers `subject` has the filter of an own rule.
-    fn replaces_grant_of(&self, subject: &str) -> bool {
-        let replaced = self.common.iter().filter(|rule| self.is_replaced(rule));
-        !matches(
-            &replaced.cloned().collect(),
-            self.matching,
+    /// Whether the set allowed it in 0.7.0, and needs no leading wildcard for a `$` topic.
+    fn allows(&self, set: &Plain, bit: i64, subject: &str) -> bool {
+        let allows = |is_strict| self.decide(set, bit, subject, is_strict) == Some(true);
+        allows(false) && allows(true)
+    }
+
+    fn is_kept(&self, bit: i64, subject: &str) -> bool {
+        self.allows(&self.joined(), bit, subject) || self.allows(&self.of_role(), bit, subject)
+    }
+
+    fn is_allowed_by_own_rules(&self, bit: i64, subject: &str) -> bool {
+        self.allows(
+            &[self.own.clone(), denies(&self.common)].concat(),
+            bit,
             subject,
-            self.names,
         )
-        .is_empty()
+    }
+
+    fn expected(&self, bit: i64, subject: &str) -> bool {
+        self.is_kept(bit, subject) || self.is_allowed_by_own_rules(bit, subject)
     }
 }
 
+fn denies(listed: &Plain) -> Plain {
+    let denies = listed.iter().filter(|(_, access)| *access == 0);
+    denies.cloned().collect()
+}
+
 #[test]
-fn compiled_rules_agree_with_the_model_and_only_an_own_rule_gains_access() {
-    let (mut allowed, mut unjudged, mut lost, mut gained) = (0, 0, 0, 0);
+fn against_0_7_0_only_own_rules_gain_and_only_leading_wildcards_lose() {
+    let (mut allowed, mut unjudged, mut lost, mut gained, mut named) = (0, 0, 0, 0, 0);
     for seed in 0..600 {
         let mut random = Random(seed);
         let case = Case::new(&mut random);
         let (acl, names) = (case.compile(), case.names);
         let topics: Vec<String> = (0..40)
-            .map(|_| random.levels(&["a", "a", "ann", "$s", "", "c1", "x-ann", "z"], false))
+            .map(|_| {
+                random.levels(
+                    &["a", "a", "ann", "$s", "$s", "", "c1", "x-ann", "z"],
+                    false,
+                )
+            })
             .collect();
         let mut compare = |is_allowed: bool, bit, subject: &str| {
-            let expected = case.expected(bit, subject) == Some(true);
-            assert_eq!(is_allowed, expected, "seed {seed}: {subject}");
-            let was_allowed = case.was_allowed(bit, subject);
-            if is_allowed && !was_allowed {
-                assert!(case.replaces_grant_of(subject), "seed {seed}: {subject}");
-                gained += 1;
+            let replay = format!("seed {seed}: {subject}");
+            assert_eq!(is_allowed, case.expected(bit, subject), "{replay}");
+            match (case.was_allowed(bit, subject), is_allowed) {
+                (false, true) => {
+                    assert!(case.is_allowed_by_own_rules(bit, subject), "{replay}");
+                    // so `--check` names the user
+                    assert!(!acl.source().overridden().is_empty(), "{replay}");
+                    gained += 1;
+                }
+                (true, false) => {
+                    assert!(subject.starts_with('$'), "{replay}");
+                    lost += 1;
+                }
+                _ => named += u32::from(is_allowed && subject.starts_with('$')),
             }
-            lost += u32::from(was_allowed && !is_allowed);
             allowed += u32::from(is_allowed);
         };
         for topic in &topics {
@@ -243,7 +286,7 @@ fn compiled_rules_agree_with_the_model_and_only_an_own_rule_gains_access() {
         for _ in 0..20 {
             let filter = random.levels(&["a", "ann", "$s", "", "+", "+"], true);
             // mosquitto also grants a filter of which only a part may be read
-            if case.matching != Matching::Mosquitto || case.expected(1, &filter).is_some() {
+            if case.matching != Matching::Mosquitto || case.expected(1, &filter) {
                 compare(acl.judge_subscription(&filter, names).allowed, 1, &filter);
             }
             let levels: Vec<String> = filter.split('/').map(Into::into).collect();
@@ -252,64 +295,13 @@ fn compiled_rules_agree_with_the_model_and_only_an_own_rule_gains_access() {
                 !is_hidden && covers(&levels, &topic.split('/').collect::<Vec<_>>())
             });
             for topic in delivered.filter(|_| acl.reads_all_of(&filter, names)) {
-                assert_eq!(
-                    case.expected(1, topic),
-                    Some(true),
-                    "seed {seed}: {topic} by {filter}"
-                );
+                assert!(case.expected(1, topic), "seed {seed}: {topic} by {filter}");
                 unjudged += 1;
             }
         }
     }
     assert!(
-        allowed > 5000 && unjudged > 1000 && lost > 100 && gained > 100,
-        "{allowed}, {unjudged}, {lost}, {gained}"
-    );
-}
-
-#[test]
-fn refusing_below_allows_only_what_is_allowed_both_with_and_without_prefixes() {
-    let (mut allowed, mut lost, mut unjudged) = (0, 0, 0);
-    for seed in 0..600 {
-        let mut random = Random(seed);
-        let case = Case {
-            matching: Matching::LongestRefusingBelow,
-            list: Plain::new(),
-            common: Plain::new(),
-            ..Case::new(&mut random)
-        };
-        let (acl, names) = (case.compile(), case.names);
-        let filter = random.levels(&["a", "ann", "+"], true);
-        let levels: Vec<String> = filter.split('/').map(Into::into).collect();
-        for _ in 0..40 {
-            let topic = random.levels(&["a", "a", "ann", "", "c1", "z"], false);
-            for (action, bit) in [(Action::Read, 1), (Action::Write, 2)] {
-                let mut exact = matches(&case.own, Matching::Longest, &topic, names);
-                let below = matches(&case.own, Matching::LongestPrefix, &topic, names);
-                let is_exactly_allowed = documented(&exact, Matching::Longest, bit) == Some(true);
-                let is_allowed_by_prefix = by_length(&below, Matching::Longest, bit) == Some(true);
-                exact.extend(below.into_iter().filter(|rule| rule.access & bit == 0));
-                let expected =
-                    is_exactly_allowed && by_length(&exact, Matching::Longest, bit) == Some(true);
-                let is_allowed = acl.judge(action, &topic, names).allowed;
-                assert_eq!(is_allowed, expected, "seed {seed}: {topic}");
-                assert!(!is_allowed || is_allowed_by_prefix, "seed {seed}: {topic}");
-                allowed += u32::from(is_allowed);
-                lost += u32::from(is_exactly_allowed && !is_allowed);
-            }
-            if acl.reads_all_of(&filter, names)
-                && covers(&levels, &Vec::from_iter(topic.split('/')))
-            {
-                assert!(
-                    acl.judge(Action::Read, &topic, names).allowed,
-                    "seed {seed}: {topic} by {filter}"
-                );
-                unjudged += 1;
-            }
-        }
-    }
-    assert!(
-        allowed > 1000 && lost > 100 && unjudged > 50,
-        "{allowed}, {lost}, {unjudged}"
+        allowed > 5000 && unjudged > 1000 && lost > 100 && gained > 100 && named > 100,
+        "{allowed}, {unjudged}, {lost}, {gained}, {named}"
     );
 }
