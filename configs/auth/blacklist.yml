@@ -3,7 +3,7 @@
 auth:
   - {client: "stolen-*", allow: false}
   # `allow: true` admits without a password:
-  #- {remote: "10.1.2.3:*", allow: true}
+  #- {remote: 10.1.2.3, allow: true}
 
 acl:
   # Only ops reads $SYS. For other topics, no filter here matches, so the source decides.

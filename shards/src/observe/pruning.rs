@@ -93,7 +93,8 @@ impl Glob {
     }
 
     /// Also returns the number of comparisons, which is at most the product of the two lengths.
-    pub(crate) fn matches(&self, text: &str) -> (bool, usize) {
+    #[must_use]
+    pub fn matches(&self, text: &str) -> (bool, usize) {
         let (mut at, mut rest, mut comparisons) = (0, text.chars(), 0);
         // the token after the last `*`, and the text behind what that `*` has taken; an earlier `*` never needs more
         let mut retry = None;

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The black and white list: entries that decide by client id, user name and address before the source is asked.
 
+mod selector;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use corqtt_topics::acl::Rules;
 
 use super::file_rules::{Warnings, read_rules};
 use super::source::COMQTT_MATCHING;
+use selector::Selector;
 
 #[derive(Default)]
 pub(super) struct List {
@@ -53,41 +56,52 @@ impl List {
     fn build(root: &mut Block<'_>, path: &Path) -> Self {
         let mut list = Self::default();
         let mut warnings = Warnings::default();
-        let mut unused = |line, text| warnings.add(path, line, text);
-        let users = root.take("users");
-        if users.is_present() {
-            unused(
-                users.line(),
-                "users is accepted and unused; users belong in the source",
-            );
+        for (_, user) in root.take("users").entries() {
+            user.refuse("the list has no users; move this one to the auth source");
         }
         for item in root.take("auth").items() {
             let line = item.line();
             let mut entry = item.block();
-            if entry.take("password").is_present() {
-                unused(
-                    line,
-                    "password is accepted and unused; this entry matches with any password",
-                );
+            let password = entry.take("password");
+            if password.is_present() {
+                password.refuse("the list checks no password, so this entry would match with any; remove the key, or move the user to the auth source");
             }
-            list.logins.push(LoginEntry {
-                clients: Selector::read(&mut entry),
-                allows: entry.take("allow").bool().unwrap_or(false),
-                line,
-            });
+            let allows = entry.take("allow").bool().unwrap_or(false);
+            match Selector::read(&mut entry) {
+                Ok(clients) => list.logins.push(LoginEntry {
+                    clients,
+                    allows,
+                    line,
+                }),
+                // comqtt's own file admits `localhost:*`
+                Err(problem) if allows => warnings.add(path, line, problem),
+                Err(problem) => entry.refuse(problem),
+            }
         }
         for item in root.take("acl").items() {
             let line = item.line();
             let mut entry = item.block();
             let rules = read_rules(entry.take("filters"), path, &mut warnings);
-            list.rules.push(RulesEntry {
-                clients: Selector::read(&mut entry),
-                rules: (!rules.is_empty()).then(|| Arc::new(Rules::new(rules, COMQTT_MATCHING))),
-                line,
-            });
+            match Selector::read(&mut entry) {
+                Ok(clients) => list.rules.push(RulesEntry {
+                    clients,
+                    rules: (!rules.is_empty())
+                        .then(|| Arc::new(Rules::new(rules, COMQTT_MATCHING))),
+                    line,
+                }),
+                Err(problem) if rules.is_empty() => warnings.add(path, line, problem),
+                Err(problem) => entry.refuse(problem),
+            }
         }
         list.warnings = warnings.into_lines();
         list
+    }
+
+    /// Each value that matches other clients than in 0.7.0, with the line of its entry.
+    pub(super) fn changed_selectors(&self) -> impl Iterator<Item = (usize, &String)> {
+        let logins = self.logins.iter().map(|entry| (entry.line, &entry.clients));
+        let all = logins.chain(self.rules.iter().map(|entry| (entry.line, &entry.clients)));
+        all.flat_map(|(line, clients)| clients.changed.iter().map(move |value| (line, value)))
     }
 
     pub(super) fn warnings(&self) -> &[String] {
@@ -142,68 +156,5 @@ impl List {
             }
         }
         Layers::Partial(layers)
-    }
-}
-
-/// Which clients an entry is for. `None` matches any value.
-struct Selector {
-    client_id: Option<String>,
-    username: Option<String>,
-    remote: Option<String>,
-}
-
-impl Selector {
-    fn read(entry: &mut Block<'_>) -> Self {
-        let mut pattern = |key| entry.take(key).text().filter(|text| text != "*");
-        Self {
-            client_id: pattern("client"),
-            username: pattern("username"),
-            remote: pattern("remote"),
-        }
-    }
-
-    fn matches(&self, client: &Identity) -> bool {
-        let username = client.username.as_deref().unwrap_or("");
-        self.matches_names(&client.client_id, username) && selects(&self.remote, &client.remote)
-    }
-
-    fn matches_names(&self, client_id: &str, username: &str) -> bool {
-        selects(&self.client_id, client_id) && selects(&self.username, username)
-    }
-}
-
-fn selects(pattern: &Option<String>, value: &str) -> bool {
-    pattern
-        .as_deref()
-        .is_none_or(|pattern| matches(pattern, value))
-}
-
-/// comqtt's patterns: `ab*` needs at least one byte behind `ab`, and a leading `*` is no wildcard.
-fn matches(pattern: &str, value: &str) -> bool {
-    match pattern.split_once('*') {
-        None | Some(("", _)) => pattern == value,
-        Some((prefix, _)) => value.len() > prefix.len() && value.starts_with(prefix),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn patterns_match_as_in_comqtt() {
-        for (pattern, value, expected) in [
-            ("ab", "ab", true),
-            ("ab", "abc", false),
-            ("ab*", "abc", true),
-            ("ab*", "ab", false),
-            ("ab*z", "abc", true),
-            ("*b", "ab", false),
-            ("*b", "*b", true),
-            ("10.1.2.3:*", "10.1.2.3:5678", true),
-            ("10.1.2.3:*", "10.1.2.30:5678", false),
-        ] {
-            assert_eq!(matches(pattern, value), expected, "{pattern} and {value}");
-        }
     }
 }

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The black and white list."""
 
+import pytest
 import yaml
 
 from harness.auth.deployment import ACCEPTED, BAD_LOGIN, LIST, NOT_AUTHORIZED, UNAVAILABLE, killed, may_publish
@@ -25,6 +26,34 @@ def test_the_first_matching_entry_decides_a_login_before_the_source(open_site):
     assert site.login((None, None), source="127.0.0.2") == ACCEPTED
     assert site.login((None, None), "stolen-2", source="127.0.0.2") == BAD_LOGIN
     assert site.login(ann, source="127.0.0.3") == BAD_LOGIN
+
+
+@pytest.mark.parametrize(
+    ("remote", "inside", "outside"),
+    [
+        ("127.*.9.9:*", "127.5.9.9", "127.5.9.8"),
+        ("127.8.0.0/16", "127.8.3.4", "127.9.0.1"),
+        ("127.0.0.2", "127.0.0.2", "127.0.0.20"),
+    ],
+)
+def test_an_address_matches_as_written(open_site, remote, inside, outside):
+    site = open_site(blacklist={"auth": [{"remote": remote, "client": "kiosk", "allow": True}, {"remote": remote}]})
+    ann = site.user()
+    assert [site.login(("guest", None), "kiosk", source=each) for each in (inside, outside)] == [ACCEPTED, BAD_LOGIN]
+    assert [site.login(ann, source=each) for each in (inside, outside)] == [BAD_LOGIN, ACCEPTED]
+
+
+def test_a_star_may_stand_anywhere_in_a_name(open_site):
+    site = open_site(blacklist={"auth": [{"client": "*-stolen"}, {"client": "van-*-lost"}]})
+    ann, ids = site.user(), ("7-stolen", "van-7-lost", "7-stolen-back", "van-7")
+    assert [site.login(ann, each) for each in ids] == [BAD_LOGIN, BAD_LOGIN, ACCEPTED, ACCEPTED]
+
+
+def test_an_entry_that_could_only_admit_nobody_is_a_warning(open_site):
+    site = open_site(blacklist={"auth": [{"remote": "localhost:*", "allow": True}], "acl": [{"remote": "localhost:*"}]})
+    site.broker.await_line("WARN", "localhost:*", "can match no client")
+    assert site.login(("guest", None)) == BAD_LOGIN
+    assert not may_publish(site.connect(site.user()), "t")
 
 
 def test_rules_fall_through_the_entries_to_the_source(open_site):

@@ -180,6 +180,28 @@ def test_the_check_names_each_source_whose_rules_it_cannot_see(check, tmp_path, 
 
 
 @pytest.mark.parametrize(
+    ("text", "status", "said"),
+    [
+        ("auth: [{remote: '127.*.9.9:*', allow: true}]", 0, 'remote "127.*.9.9:*" now matches as written'),
+        ("auth: [{client: '*-stolen'}]", 0, 'client "*-stolen" now matches as written'),
+        ("auth: [{remote: 10.0.0.0/8}]", 0, 'remote "10.0.0.0/8" now matches as written'),
+        ("acl: [{remote: 10.1.2.3}]", 0, 'remote "10.1.2.3" now matches as written'),
+        ("auth: [{remote: '10.1.2.3:*', client: 'stolen-*'}]", 0, None),
+        ("auth: [{remote: 'localhost:*', allow: true}]", 0, 'WARNING: list.yml:1: remote "localhost:*" can match no client'),
+        ("auth: [{remote: 'localhost:*'}]", 1, 'remote "localhost:*" can match no client'),
+        ("acl: [{remote: 10.1.2, filters: {a: deny}}]", 1, 'remote "10.1.2" can match no client'),
+        ("auth: [{username: ann, password: top-secret, allow: true}]", 1, "the list checks no password"),
+        ("users: {ann: {password: top-secret}}", 1, "the list has no users"),
+    ],
+)
+def test_the_check_names_list_entries_that_change_or_cannot_work(check, tmp_path, text, status, said):
+    (tmp_path / "list.yml").write_text(text)
+    found, report = check("file", "users: {}", auth={"blacklist-path": "list.yml"})
+    assert found == status and "top-secret" not in report, report
+    assert said in report if said else "black and white list" not in report, report
+
+
+@pytest.mark.parametrize(
     ("mode", "of_listener", "warns"), [("clientid", {}, True), ("username", {"auth": "clientid"}, True), ("username", {}, False)]
 )
 def test_the_check_says_that_a_login_by_client_id_gets_nothing_from_its_user_name(check, mode, of_listener, warns):
@@ -254,12 +276,9 @@ def test_a_bad_file_is_named_with_line_and_key(check, kind, text, problem):
     assert "top-secret" not in report
 
 
-def test_risky_settings_are_warned_of(check, tmp_path):
-    (tmp_path / "list.yml").write_text("users: {ann: {}}\nauth:\n  - {username: ann, password: top-secret, allow: true}\n")
-    status, report = check("redis", "auth-mode: 1\nacl-mode: 2\n", auth={"blacklist-path": "list.yml"})
-    assert status == 0 and "top-secret" not in report
-    for warning in ("auth-mode and acl-mode differ", "list.yml:1: users is accepted", "list.yml:3: password is accepted"):
-        assert warning in report
+def test_mixed_modes_are_warned_of(check):
+    status, report = check("redis", "auth-mode: 1\nacl-mode: 2\n")
+    assert status == 0 and "auth-mode and acl-mode differ" in report
 
 
 def test_way_0_reads_neither_source_nor_list(check):
