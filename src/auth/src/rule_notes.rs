@@ -60,6 +60,7 @@ impl Config {
         if has_unchecked_ids {
             all.extend(trusted_ids(&of_list));
         }
+        all.extend(self.cluster_notes(settings));
         all.extend(self.list.changed_selectors().map(|(line, value)| {
             format!("in line {line} of the black and white list, {value} now matches as written, while 0.7.0 ignored the text behind a *, and matched no leading *, range or address without a port; make sure that it names the clients that you mean, above all if it admits them")
         }));

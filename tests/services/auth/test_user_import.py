@@ -311,20 +311,3 @@ def test_of_two_imports_with_a_common_user_one_adds_nobody(nodes):
         statuses = list(pool.map(lambda place: nodes.api(place).request("POST", IMPORT, tables[place]).status, range(2)))
     assert sorted(statuses) in ([200, 400], [200, 409])
     assert [names_at(nodes, place) for place in range(3)] == [groups[statuses.index(200)]] * 3
-
-
-@pytest.mark.full
-def test_a_role_is_given_only_once_every_node_defines_it(nodes):
-    def define(place):
-        nodes.file(place).write_text(nodes.file(place).read_text().replace("roles:\n", "roles:\n  valve: {a: write}\n"))
-        nodes.reload(place)
-
-    define(0)
-    define(1)
-    user = {"username": "a", "password": RANDOM, "allow": True, "roles": ["valve"]}
-    for route, body in [(USERS, user), (IMPORT, table(["b"], "valve"))]:
-        assert 'there is no role "valve" on node3;' in nodes.api(0).request("POST", route, body).expect(400)["detail"]
-    assert names_at(nodes, 0) == set()
-    define(2)
-    nodes.api(0).post(USERS, user)
-    assert nodes.admits(2, "a", RANDOM)

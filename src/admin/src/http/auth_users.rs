@@ -355,6 +355,7 @@ async fn put_user(
 
 /// Adds the users of a CSV file to the users file in one change, or none if a row is wrong. The first line names the columns:
 /// `username`, and any of `password`, `random_password`, `password_hash`, `roles`, `tenant` and `allow`.
+/// Other columns are ignored and logged. Unchanged users are skipped.
 #[utoipa::path(post, path = "/api/v1/auth/import", tag = "auth", params(Scoped), request_body(content = String, content_type = "text/csv"), responses((status = OK, body = ImportedMqttUsers)))]
 async fn import(Scoped(sources): Scoped, table: Bytes) -> Answer<ImportedMqttUsers> {
     let (admin, cluster) = (admin(&sources)?.clone(), sources.cluster.clone());

@@ -28,7 +28,9 @@ fn init_text(stored: &str) -> String {
 
 /// The users file of `init`, whose only user has the password `stored`.
 pub fn first_file(stored: &str) -> anyhow::Result<String> {
-    Ok(Document::parse("the first users", init_text(stored))?
+    // `init_text` alone identifies a file of 0.4.0
+    let text = init_text(stored) + "      \"$SYS/#\": 1\n";
+    Ok(Document::parse("the first users", text)?
         .with_checksum()
         .text()
         .to_owned())

@@ -385,7 +385,7 @@ pub(super) enum UserCommand {
         #[command(flatten)]
         rules: Rules,
     },
-    /// Add the users of a CSV file in one change, or none if a row is wrong
+    /// Add the new users of a CSV file in one change, or none if a row is wrong
     Import(ImportOrder),
     /// List the roles, or replace those of a user
     Roles {
@@ -443,7 +443,7 @@ pub(super) enum RoleCommand {
 pub(super) struct ImportOrder {
     /// Its first line names the columns: username, and any of password, random_password, password_hash, roles, tenant and allow
     pub(super) file: PathBuf,
-    /// Make a random password for each user without one, and write those into this new CSV file
+    /// Make a random password for each new user without one, and write those into this new CSV file
     #[arg(long, value_name = "NEW_FILE")]
     pub(super) generate: Option<PathBuf>,
     /// Give every user this role too; may be repeated
