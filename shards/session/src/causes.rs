@@ -254,7 +254,7 @@ causes! {
         "have the client fetch a new token and send it whole, without Bearer, and compare its claims with the auth source's settings";
     RoleUnknown "role-unknown", Refusals, Once,
         "the user has a role that the node's users file does not define",
-        "define the role with corqtt ctl roles set, or change the user's roles with corqtt ctl users roles";
+        "define the role under roles in the users file, or change the user's roles with corqtt ctl users roles";
     LoginUnchecked "login-unchecked", Refusals, Repeated,
         "the auth source fails or is overloaded",
         "check the database or service that holds the logins; the log names it";

@@ -136,7 +136,7 @@ impl Config {
         };
         let path = SourceFile::path(&settings.sources.sources[self.primary].1).display();
         let mut notes = vec![format!(
-            "{path}: the cluster shares roles and the top-level acl as it does users, once no node runs 0.7.0 and all files agree in them; from then on an edit at one member applies to all, and the file of a joining node changes neither, so edit one member's file"
+            "{path}: the cluster shares roles and the top-level acl as it does users, once no node runs 0.7.0 and all files agree in them; until then, edit them in every node's file; afterwards an edit at one member applies to all, and the file of a joining node changes neither"
         )];
         notes.extend(cluster.minority_start.then(|| format!(
             "{path}: in spite of minority-start, a node that is new or has lost its raft-dir admits nobody until it has the cluster's users; start it while a majority runs"

@@ -11,7 +11,7 @@ use crate::config::{Config, SourceFile, SourceUsage};
 use crate::file_rules::{WARNINGS_MAX, first_of};
 use crate::source::{COMQTT_MATCHING, Users, further_gains};
 
-const DOLLAR_ADVICE: &str = "a rule that begins with # or + no longer grants topics that begin with $; before you upgrade, add a rule for those that a client uses, or it loses them and their queued messages: \"$SYS/#\": read for statistics, presence events and bridges' states, \"$sparkplug/#\": read for birth certificates, \"$SYS/broker/connection/%c/state\": readwrite for another broker's bridge";
+const DOLLAR_ADVICE: &str = "a rule that begins with # or + no longer grants topics that begin with $; before you upgrade, add a rule for those that a client uses, in the same user, role or list entry as the wildcard and in every node's file, or the client loses them and their queued messages: \"$SYS/#\": read for statistics, presence events and bridges' states, \"$sparkplug/#\": read for birth certificates, \"$SYS/broker/connection/%c/state\": readwrite for another broker's bridge; this note stays as long as the wildcard does";
 const PREFIX_ADVICE: &str = "prefix-match is not written, so a rule also forbids below its topic what it does not allow: \"a/cmd\": read refuses a publish to a/cmd/ack in spite of \"a/#\": write; write prefix-match: false for plain topic filters, or true for comqtt's prefixes";
 
 impl Config {

@@ -328,7 +328,7 @@ fn socket_notes(settings: &Settings) -> Vec<String> {
         };
         Some(format!(
             "only the broker's user and group may connect to {}; add other clients' users to that group, or give the socket \
-             mode: \"0666\" in mqtt.listeners to admit every local user",
+             mode: \"0666\" in mqtt.listeners to admit every local user; that list replaces the default listeners, so name those there too",
             path.display()
         ))
     });

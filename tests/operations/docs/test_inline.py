@@ -37,6 +37,9 @@ TRIALS = ("corqtt --conf=FOLDER/corqtt.yml", "corqtt --conf=site/NAME/corqtt.yml
 # Where other tests run a command, with arguments of their own.
 RUN_BY = {
     "corqtt ctl groups NAME --purge": "services/groups/test_removed.py",
+    "corqtt ctl roles set pump --acl 'plant/%c/#=write' --publish-rate 10": "services/auth/test_shared_roles.py",
+    "corqtt ctl roles delete": "services/auth/test_shared_roles.py",
+    "corqtt ctl roles share --url URL": "releases/upgrade/test_roles.py",
     "corqtt ctl outputs NAME --purge": "operations/docs/test_connect.py",
     "corqtt ctl why CLIENT": "operations/docs/test_operate.py",
     "cargo build --release": "operations/docs/test_readme.py",

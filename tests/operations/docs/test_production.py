@@ -97,6 +97,6 @@ def test_users_that_were_added_on_the_way_log_in_after_the_loss_of_all_servers(s
 
     for host in (1, 2, 3, 10):
         assert [site.logs_in(host, user) for user in ("early", "monitored", "late", "sensor-1")] == [True, True, True, False]
-    assert site.ctl("users acl app") == [{"topic": "readings", "access": 3}]
+    assert site.ctl("users acl app") == [{"topic": "$SYS/#", "access": 1}, {"topic": "readings", "access": 3}]
     site.expect_messages(10)
     await_series(site, 'ALERTS{alertname="CorqttNodeDown"}', 0)

@@ -36,7 +36,8 @@ def test_a_folder_that_is_copied_again_changes_no_user(site):
             assert site.logs_in(host, "sensor-1") and site.logs_in(host, "app")
             assert site.client(host, "first-password").connack.reason == 0x86
             site.run(f"echo one of her own | corqtt ctl login ann --url https://10.0.0.{host}:8080")
-            assert site.ctl(f"users acl app --url https://10.0.0.{host}:8080") == [{"topic": "hello", "access": 2}]
+            rules = site.ctl(f"users acl app --url https://10.0.0.{host}:8080")
+        assert rules == [{"topic": "$SYS/#", "access": 1}, {"topic": "hello", "access": 2}]
 
     assert "sensor-1" not in site.run_on(3, f"cat {USERS}.ignored")
 
