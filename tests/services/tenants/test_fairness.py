@@ -188,10 +188,11 @@ def test_an_answer_at_the_response_topic_reaches_only_the_asker(spawn, clients, 
         put(node, name, token=operator.token)
     back_end = clients.connect(node, None, "back-end", **BACK_END)
     back_end.subscribe("$tenants/+/request", 1)
-    wires = {name: clients.connect(node, name, "c", username="plain", password=b"x") for name in TENANTS}
-    for topic in ("reply", "$tenants/bolt/reply"):
-        for wire in wires.values():
-            wire.subscribe(topic)
+    wires = {name: clients.connect(node, name, "c", username="inside" if name else "plain", password=b"x") for name in TENANTS}
+    # the `#` of plain grants no topic that begins with `$`
+    for topic, subscribers in (("reply", TENANTS), ("$tenants/bolt/reply", TENANTS[1:])):
+        for name in subscribers:
+            wires[name].subscribe(topic)
         wires["acme"].publish("request", qos=1, block=properties(response_topic=topic, correlation_data=b"7"))
         request = back_end.expect_message()
         assert request.properties["correlation_data"] == b"7"
