@@ -15,18 +15,18 @@ import pytest
 import yaml
 
 from harness.backup import operator
-from harness.broker import SpawnedBroker
+from harness.broker import ROOT, SpawnedBroker
 from harness.login import bearer
 from harness.ports import free_ports
 from harness.problems import LETTERS, letters
-from harness.releases.archives import BEFORE_0_6, BEFORE_0_7, FIXTURES, each_release, three_nodes, unpack
+from harness.releases.archives import BEFORE_0_6, BEFORE_0_7, each_release, three_nodes, unpack
 from harness.releases.old_files import await_no_old_files, old_files
 from harness.servers.receiver import Receiver
 from harness.waiting import until
 from releases.compatibility import events, handed_over
 from releases.compatibility import letters as released_letters
 
-LISTS = FIXTURES.parent / "events/lists-format-1"
+LISTS = ROOT / "tests/services/events/lists-format-1"
 
 
 @contextlib.contextmanager
