@@ -23,6 +23,8 @@ impl ProtocolLevel {
     pub const MINIMUM: Self = Self(10);
     /// The nodes share the roles and common rules of their users files.
     pub const SHARED_ROLES: Self = Self(11);
+    /// A user's record may have an old password.
+    pub const OLD_PASSWORDS: Self = Self(11);
 }
 
 /// The levels that have changed the state machine. They stay for good, because a stored log replays under the rules of its time.

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corqtt_cluster::Proposer;
+use corqtt_cluster::{Proposer, ProtocolLevel};
 use corqtt_platform::blocking::blocking;
 use corqtt_port::auth::Identity;
 use corqtt_port::mailbox::Sender;
@@ -23,6 +23,7 @@ use tokio::sync::{Mutex, SetOnce, oneshot};
 use tokio::task::spawn_local;
 
 use super::chain::{Chain, Intent};
+use super::changeover::ChangeoverEnd;
 use super::deletions::Deletions;
 use super::edit::{BanReach, Edit, EditError, Listed, OtherUsers};
 use super::loader::{Loader, OldFile};
@@ -33,7 +34,15 @@ use super::policy::{Client, Explanation, ListedRole};
 use super::roles::NodeRoles;
 use super::service::Command;
 use super::shared_users::{all_retired, deleted};
-use super::source::Account;
+use super::source::{Account, MissingRole};
+
+/// What only a user of a users file can have.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Particulars {
+    pub roles: Vec<String>,
+    /// Until when its old password works.
+    pub changeover_end: Option<ChangeoverEnd>,
+}
 
 /// A handle to the source of users and rules.
 pub struct Admin {
@@ -112,6 +121,11 @@ impl Admin {
         self.loader.old_file()
     }
 
+    pub fn missing_role(&self) -> Option<MissingRole> {
+        let mut loaders = self.loaders.iter();
+        loaders.find_map(|(_, loader)| loader.missing_role())
+    }
+
     /// The users for a backup, with every change that a caller has been told of. Null unless they are in a users file.
     pub async fn back_up(
         &self,
@@ -163,21 +177,27 @@ impl Admin {
         }
     }
 
-    /// The roles of each user of the source that the API changes, or with `key` of that one. Users without roles are left out.
-    pub async fn members(
+    /// For each user of the source that the API changes, or with `key` for that one. Users without any are left out.
+    pub async fn particulars(
         &self,
         key: Option<String>,
-    ) -> Result<HashMap<String, Vec<String>>, EditError> {
+    ) -> Result<HashMap<String, Particulars>, EditError> {
         self.ask(move |chain| {
             let users = chain.primary().file.source.files();
-            let members = users.map(|users| {
-                let roles = |name: &str| Some((name.to_owned(), users.member(name)?.roles.clone()));
+            let all = users.map(|users| {
+                let of = |name: &str| {
+                    let found = Particulars {
+                        roles: users.member(name).map_or_default(|it| it.roles.clone()),
+                        changeover_end: users.changeover(name).map(|it| it.end),
+                    };
+                    (found != Particulars::default()).then(|| (name.to_owned(), found))
+                };
                 match key {
-                    Some(key) => roles(&key).into_iter().collect(),
-                    None => users.names().filter_map(roles).collect(),
+                    Some(key) => of(&key).into_iter().collect(),
+                    None => users.names().filter_map(of).collect(),
                 }
             });
-            ready(Ok(members.unwrap_or_default()))
+            ready(Ok(all.unwrap_or_default()))
         })
         .await
     }
@@ -286,6 +306,12 @@ impl Admin {
     ) -> Result<(), EditError> {
         let roles = edit.new_roles().unwrap_or_default();
         node_roles.check(roles).map_err(EditError::Invalid)?;
+        // a node of 0.7.0 would refuse the old password
+        if let (Edit::Changeover { .. }, Some(cluster)) = (&edit, &cluster)
+            && cluster.protocol_level() < ProtocolLevel::OLD_PASSWORDS
+        {
+            return Err(EditError::UpgradeUnfinished);
+        }
         // a task of its own, so that a caller who hangs up leaves no half of a change
         let task = tokio::spawn(async move {
             let turn = self.turn.lock().await;

@@ -23,6 +23,7 @@ use super::login_hook::LoginHook;
 use super::passwd::document::Document;
 use super::passwd::edit::{self as file, Changes, Entries};
 use super::passwd::has_text;
+use super::passwd::user::Slot;
 use super::password::Scheme;
 use super::roles::{Role, Roles};
 use super::source::{self, Source};
@@ -262,7 +263,7 @@ impl SourceFile {
         document: Arc<Document>,
         overrides: &Changes,
     ) -> Result<Self, String> {
-        let mut parsed = document.take_parsed().map_err(|error| one_line(&error))?;
+        let mut parsed = document.other_keys().clone();
         if let Some(definitions) = &overrides.definitions {
             parsed = parsed.with_keys_of(definitions.parsed().map_err(|error| error.to_string())?);
         }
@@ -271,7 +272,7 @@ impl SourceFile {
             conf_dir,
             parsed,
             document.text(),
-            &overrides.users,
+            (document.slots(), &overrides.users),
         )?;
         Ok(Self {
             document: Some(document),
@@ -282,18 +283,18 @@ impl SourceFile {
     fn parse(settings: &AuthSettings, conf_dir: Option<&Path>, text: &str) -> Result<Self, String> {
         let name = Self::path(settings).display().to_string();
         let parsed = side_file::Parsed::new(&name, text).map_err(|error| one_line(&error))?;
-        Self::of_parsed(settings, conf_dir, parsed, text, &Entries::new())
+        Self::of_parsed(settings, conf_dir, parsed, text, (&[], &Entries::new()))
     }
 
-    /// `parsed` is that of `text`.
+    /// `parsed` is that of `text`, less the users that are read already. Those come with the entries that count instead.
     fn of_parsed(
         settings: &AuthSettings,
         conf_dir: Option<&Path>,
         parsed: side_file::Parsed,
         text: &str,
-        overrides: &Entries,
+        users: (&[Slot], &Entries),
     ) -> Result<Self, String> {
-        let file = parsed.read(conf_dir, |root| Self::build(root, settings, overrides));
+        let file = parsed.read(conf_dir, |root| Self::build(root, settings, users));
         let file = file.map_err(|error| one_line(&error))?;
         let mut file = file.expect("a source that cannot be built records a problem");
         file.compared = match file.source.files() {
@@ -346,7 +347,11 @@ impl SourceFile {
         self.document.take()
     }
 
-    fn build(root: &mut Block<'_>, settings: &AuthSettings, overrides: &Entries) -> Option<Self> {
+    fn build(
+        root: &mut Block<'_>,
+        settings: &AuthSettings,
+        users: (&[Slot], &Entries),
+    ) -> Option<Self> {
         let path = Self::path(settings);
         let kind = settings.source;
         let names_acl_mode = root.has("acl-mode");
@@ -385,7 +390,7 @@ impl SourceFile {
                 &mut warnings,
             )?),
             AuthSource::File => {
-                let users = source::Users::read(root, path, overrides, &mut warnings, &mut located);
+                let users = source::Users::read(root, path, users, &mut warnings, &mut located);
                 anonymous_rules.get_or_insert_with(|| users.anonymous.clone());
                 Box::new(users)
             }

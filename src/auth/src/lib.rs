@@ -20,6 +20,7 @@ mod backup;
 mod cache;
 mod certificate;
 mod chain;
+mod changeover;
 mod config;
 #[cfg(feature = "full")]
 mod deletions;
@@ -66,9 +67,10 @@ use corqtt_shards::{Listener, ToShard};
 use tokio::sync::{SetOnce, watch};
 
 #[cfg(feature = "full")]
-pub use admin::Admin;
+pub use admin::{Admin, Particulars};
 #[cfg(feature = "full")]
 pub use backup::Restoration;
+pub use changeover::{ChangeoverEnd, parse_changeover};
 pub use config::Config;
 pub use edit::{BanReach, Edit, EditError, Listed, OtherUsers};
 pub use loader::OldFile;
@@ -78,6 +80,7 @@ pub use passwd::definitions::RoleDefinition;
 pub use password::NewPassword;
 pub use policy::{Explanation, ListedRole};
 pub use roles::{NodeRoles, RoleOptions};
+pub use source::MissingRole;
 pub use user_log::log_users;
 
 use list::List;

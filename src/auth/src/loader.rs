@@ -26,7 +26,7 @@ use super::passwd::replace;
 use super::service::Command;
 #[cfg(feature = "full")]
 use super::shared_users::{Merged, Outstanding, SharedUsers};
-use super::source::Records;
+use super::source::{MissingRole, Records};
 use super::user_log::{lacking, log_users};
 
 /// A users file that was found to be an old copy, and was ignored.
@@ -50,6 +50,7 @@ pub(super) struct Loader {
     /// [`SourceFile::compared`] of the version in force. As `old_file`, it can be read during a reload.
     compared: watch::Sender<Value>,
     old_file: watch::Sender<Option<OldFile>>,
+    missing_role: watch::Sender<Option<MissingRole>>,
     admits_nobody: AtomicBool,
     /// For the users file that the API changes.
     last_users: Option<LastUsers>,
@@ -116,6 +117,7 @@ impl Loader {
             }),
             compared: watch::Sender::default(),
             old_file: watch::Sender::default(),
+            missing_role: watch::Sender::default(),
             admits_nobody: AtomicBool::new(false),
             last_users: is_primary.then(|| LastUsers::new(settings)),
             reloaded: Notify::new(),
@@ -148,6 +150,11 @@ impl Loader {
 
     pub(super) fn old_file(&self) -> Option<OldFile> {
         self.old_file.borrow().clone()
+    }
+
+    pub(super) fn missing_role(&self) -> Option<MissingRole> {
+        let missing = self.missing_role.borrow().clone();
+        missing.filter(|_| self.has_users())
     }
 
     /// False until the cluster's users, roles and common rules are in force.
@@ -471,6 +478,8 @@ impl Loader {
     fn put_in_force(&self, in_force: &mut InForce, source: &SourceFile) -> Arc<Records> {
         self.compared.send_replace(source.compared.clone());
         let files = source.source.files();
+        self.missing_role
+            .send_replace(files.and_then(|files| files.records.missing_role()));
         let is_empty = files.is_some_and(|files| files.names().next().is_none());
         let needs_account = source.checks_logins()
             && !source.allows_anonymous

@@ -7,6 +7,7 @@ pub(super) mod document;
 pub(super) mod edit;
 mod lines;
 mod ownership;
+pub(super) mod user;
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -24,14 +25,17 @@ use corqtt_topics::acl::Permission;
 use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
 use rustix::io::Errno;
 
+use super::changeover::{ChangeoverEnd, parse_changeover};
 use super::file_rules::read_access;
 use super::fingerprint;
-use super::password::{NewHash, NewPassword, PASSWORD_BYTES_MAX, Scheme};
+use super::password::{NewHash, NewPassword, PASSWORD_BYTES_MAX, Salted, Scheme};
+use super::scram::Verifier;
 
 pub use checksum::{FIRST_USER, first_file};
 use corqtt_codec::namespace;
 use document::Document;
 pub(super) use ownership::make_readable;
+use user::User;
 
 const HELP: &str = "\
 corqtt passwd, for the users file of --auth-ds=file
@@ -49,8 +53,10 @@ line of standard input. FILE is created if it is missing. A running broker notic
         make a random secret and print it once; the broker checks it at once, so use it for devices
   --hash argon2id|bcrypt|scram
         how the password is stored, in a file with password-hash auto; default: argon2id
+  --keep-old DURATION
+        the old password works for so long too, such as 7d; with --keep-password, moves that end; 0s is now
   --keep-password
-        change only the rules, the roles or the tenant
+        change only the rules, the roles, the tenant or the end of the old password
   --delete
         remove the user
 
@@ -75,6 +81,8 @@ struct Command {
     role: Vec<String>,
     #[argh(switch)]
     generate: bool,
+    #[argh(option, from_str_fn(parse_changeover))]
+    keep_old: Option<u32>,
     #[argh(switch)]
     keep_password: bool,
     #[argh(switch)]
@@ -135,6 +143,7 @@ fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyEx
     let has_changes = command.keep_password
         || command.generate
         || command.hash.is_some()
+        || command.keep_old.is_some()
         || command.tenant.is_some()
         || !command.role.is_empty()
         || !command.acl.is_empty();
@@ -168,20 +177,10 @@ impl Command {
         let (is_new, document) = (!path.exists(), self.read(Some(before))?);
         let (file, old) = (self.file.display(), document.user(name));
         ensure!(old.is_some() || !self.delete, "{file} has no user {name:?}");
-        let user = (!self.delete).then(|| {
-            let mut user = old.clone().unwrap_or_default();
-            user.password = stored.or(user.password);
-            if let Some(tenant) = &self.tenant {
-                user.tenant = Some(tenant.clone()).filter(|name| !name.is_empty());
-            }
-            if !self.role.is_empty() {
-                user.roles = roles;
-            }
-            self.acl
-                .iter()
-                .for_each(|(filter, permission)| user.set_rule(filter, *permission));
-            user
-        });
+        let user = match self.delete {
+            true => None,
+            false => Some(self.changed(old.clone().unwrap_or_default(), stored, roles)?),
+        };
         let edited = document.with_user(name, user.as_ref())?;
         replace(path, edited.text()).with_context(|| format!("cannot write {file}"))?;
         let mut done = match (old, &user) {
@@ -192,6 +191,10 @@ impl Command {
             (None, _) => format!("added {name:?} to {file}"),
             _ => format!("changed {name:?} in {file}"),
         };
+        let kept = user.as_ref().and_then(|user| user.old_password.as_ref());
+        if let Some(kept) = kept.filter(|_| self.keep_old.is_some()) {
+            done = format!("{done}; its old password works until {}", kept.end);
+        }
         if user.is_some_and(|user| document.denies_everything_to(&user)) {
             done.push_str(
                 "\nthis user has no rules and may use no topic; --acl 'FILTER=readwrite' adds a rule",
@@ -201,6 +204,32 @@ impl Command {
             done = format!("{done}\n{note}");
         }
         Ok((done, secret))
+    }
+
+    fn changed(
+        &self,
+        mut user: User,
+        stored: Option<String>,
+        roles: Vec<String>,
+    ) -> anyhow::Result<User> {
+        match (self.keep_old, stored) {
+            (Some(seconds), stored) => {
+                let changed = user.change_over(stored, ChangeoverEnd::after(seconds));
+                changed.map_err(anyhow::Error::msg)?;
+            }
+            (None, Some(stored)) => user.set_password(stored),
+            (None, None) => {}
+        }
+        if let Some(tenant) = &self.tenant {
+            user.tenant = Some(tenant.clone()).filter(|name| !name.is_empty());
+        }
+        if !self.role.is_empty() {
+            user.roles = roles;
+        }
+        for (filter, permission) in &self.acl {
+            user.set_rule(filter, *permission);
+        }
+        Ok(user)
     }
 
     /// A missing file is an empty one.
@@ -229,7 +258,23 @@ impl Command {
             Some(secret) => NewPassword::Generated(secret.to_owned()),
             None => NewPassword::Chosen(read_password()?),
         };
-        scheme.hash(&password, self.hash).map(Some)
+        let stored = scheme.hash(&password, self.hash)?;
+        // a SCRAM client gets one salt before it proves either password
+        let old = self
+            .keep_old
+            .and_then(|_| document.user(&self.user)?.password);
+        Ok(Some(
+            match (
+                Salted::parse(&stored),
+                old.as_deref().and_then(Salted::parse),
+            ) {
+                (Some(Salted::Scram(_)), Some(Salted::Scram(old))) => {
+                    Verifier::derive(password.text().as_bytes(), &old.salt, old.iterations)
+                        .to_string()
+                }
+                _ => stored.clone(),
+            },
+        ))
     }
 }
 

@@ -49,6 +49,13 @@ pub enum NewPassword {
     MaybeHashed(String),
 }
 
+impl NewPassword {
+    pub(super) fn text(&self) -> &str {
+        let (Self::Chosen(text) | Self::Generated(text) | Self::MaybeHashed(text)) = self;
+        text
+    }
+}
+
 /// A stored password, ready to be checked.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Stored {
@@ -157,8 +164,8 @@ impl Scheme {
         new: &NewPassword,
         wanted: Option<NewHash>,
     ) -> anyhow::Result<String> {
-        use NewPassword::{Chosen, Generated, MaybeHashed};
-        let (Chosen(password) | Generated(password) | MaybeHashed(password)) = new;
+        use NewPassword::{Generated, MaybeHashed};
+        let password = new.text();
         ensure!(!password.is_empty(), "the password is empty");
         ensure!(
             password.len() <= PASSWORD_BYTES_MAX,
@@ -171,14 +178,14 @@ impl Scheme {
             (_, Generated(_)) if password.len() < GENERATED_BYTES_MIN => bail!(
                 "a generated password needs 128 random bits, and so at least {GENERATED_BYTES_MIN} characters"
             ),
-            (_, MaybeHashed(_)) if self.has_form(password) => Ok(password.clone()),
+            (_, MaybeHashed(_)) if self.has_form(password) => Ok(password.to_owned()),
             (Self::Auto, Generated(_)) => wanted.unwrap_or(NewHash::Sha512).hash(password),
             (Self::Auto, _) => wanted.unwrap_or(NewHash::Argon2id).hash(password),
             (Self::Bcrypt, _) => NewHash::Bcrypt.hash(password),
             (Self::Argon2id, _) => NewHash::Argon2id.hash(password),
             (Self::Plain | Self::Md5 | Self::Sha(_) | Self::Hmac(_), _) => Ok(self
                 .hex_digest(password.as_bytes())
-                .unwrap_or_else(|| password.clone())),
+                .unwrap_or_else(|| password.to_owned())),
         }
     }
 

@@ -2,6 +2,7 @@
 //! The decisions: who may log in, with which rules, and who may stay.
 
 mod admin;
+mod changeover;
 mod client;
 mod enhanced;
 mod hook;
@@ -174,9 +175,11 @@ impl Policy {
     ) -> Result<Verdict, Refusal> {
         match wish {
             Action::Renew { acl, password } => {
-                let permissions = self.renew(client, acl.as_ref(), purpose).await?;
-                if let Some(password) = password {
-                    self.check_unchanged(client, *password, purpose).await?;
+                let mut permissions = self.renew(client, acl.as_ref(), purpose).await?;
+                if let Some(password) = password
+                    && let Some(running) = self.check_unchanged(client, *password, purpose).await?
+                {
+                    changeover::renew_at_end(&mut permissions, running);
                 }
                 Ok(Verdict::Renew(permissions))
             }

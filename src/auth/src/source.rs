@@ -43,6 +43,7 @@ use super::refusal::Refusal;
 
 #[cfg(feature = "full")]
 pub(super) use self::redis::Redis;
+pub(super) use contents::Changeover;
 pub(super) use gains::further_gains;
 pub(super) use hook::Hook;
 pub(super) use http::{Attempt, Http};
@@ -51,6 +52,7 @@ pub(super) use jwt::{Jwt, KeyRing};
 pub(super) use mysql::read as mysql;
 #[cfg(feature = "full")]
 pub(super) use postgres::read as postgres;
+pub use user_records::MissingRole;
 pub(super) use user_records::Records;
 pub(super) use users::Users;
 

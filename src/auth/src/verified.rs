@@ -69,6 +69,12 @@ impl Verified {
         Ok(if is_right { Checked::Right } else { wrong })
     }
 
+    /// Whether `password` is remembered to match `stored`.
+    pub(super) fn knows(&self, stored: &str, password: &[u8]) -> bool {
+        let login = Fingerprint::of(&[stored.as_bytes(), password]);
+        self.right.borrow().contains(&login)
+    }
+
     /// Forgets the passwords that were used least recently.
     pub(super) fn shrink_to(&self, size: usize) {
         let mut right = self.right.borrow_mut();

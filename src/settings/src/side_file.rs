@@ -94,6 +94,21 @@ impl Parsed {
         })
     }
 
+    /// A copy without this top-level key.
+    #[must_use]
+    pub fn without(&self, key: &str) -> Self {
+        let content = match &self.root.content {
+            Content::Map(pairs) => {
+                let others = pairs.iter().filter(|(other, _)| other != key);
+                Content::Map(others.cloned().collect())
+            }
+            content => content.clone(),
+        };
+        let (name, line) = (self.name.clone(), self.root.line);
+        let root = Node { line, content };
+        Self { name, root }
+    }
+
     /// This file with the top-level keys of `other` in place of its own.
     #[must_use]
     pub fn with_keys_of(mut self, other: Self) -> Self {
@@ -313,6 +328,11 @@ impl<'a> Block<'a> {
         self.report.paths.borrow().clone()
     }
 
+    /// Records a problem of a value that was read earlier, at this line and with these keys.
+    pub fn refuse_at(&self, line: usize, keys: &str, text: impl Display) {
+        self.report.add(line, &join(&self.path, keys), text);
+    }
+
     /// Records a problem of the block as a whole, such as two keys that exclude each other.
     pub fn refuse(&self, text: impl Display) {
         self.report.add(self.line, &self.path, text);
@@ -506,13 +526,16 @@ impl<'a> Field<'a> {
 
     /// A block whose keys the user chooses, in the order of the file.
     #[must_use]
-    pub fn entries(mut self) -> Vec<(String, Self)> {
-        let pairs = self.take_pairs().into_iter();
-        let entry = |(key, node): (String, Node)| {
+    pub fn entries(self) -> Vec<(String, Self)> {
+        self.each_entry().collect()
+    }
+
+    /// As [`Self::entries`], for a block that may be large.
+    pub fn each_entry(mut self) -> impl Iterator<Item = (String, Self)> {
+        self.take_pairs().into_iter().map(move |(key, node)| {
             let field = Self::new(self.report, join(&self.path, &key), node);
             (key, field)
-        };
-        pairs.map(entry).collect()
+        })
     }
 
     /// The items of a list, without those that are null or `""`.

@@ -227,10 +227,12 @@ impl<'text> Reader<'text> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(Content::List(items)),
+                (Event::SequenceEnd, _) => break,
                 (event, span) => items.push(self.node(event, span, depth + 1)?),
             }
         }
+        items.shrink_to_fit();
+        Ok(Content::List(items))
     }
 
     fn mapping(&mut self, depth: usize) -> Result<Content, YamlError> {
@@ -276,6 +278,8 @@ impl<'text> Reader<'text> {
         // the block's own keys win, then those of the earlier merged block
         merged.retain(|(key, value)| lines.insert(key.clone(), value.line).is_none());
         pairs.extend(merged);
+        // a users file has a small block for each user
+        pairs.shrink_to_fit();
         Ok(Content::Map(pairs))
     }
 }

@@ -38,6 +38,7 @@ TRIALS = ("corqtt --conf=FOLDER/corqtt.yml", "corqtt --conf=site/NAME/corqtt.yml
 RUN_BY = {
     "corqtt ctl groups NAME --purge": "services/groups/test_removed.py",
     "corqtt ctl roles set pump --acl 'plant/%c/#=write' --publish-rate 10": "services/auth/test_shared_roles.py",
+    "corqtt ctl users passwd": "services/auth/test_changeover.py",
     "corqtt ctl roles delete": "services/auth/test_shared_roles.py",
     "corqtt ctl roles share --url URL": "releases/upgrade/test_roles.py",
     "corqtt ctl outputs NAME --purge": "operations/docs/test_connect.py",

@@ -67,12 +67,13 @@ def test_old_firmware_keeps_its_layout(checkout):
     assert (charger.receive().topic, backend.receive().topic) == ("evse/state/8", "cp/8/state")
 
 
-@ACCESS.runs("First example", "Users file")
+@ACCESS.runs("First example", "Users file", "Change a password without an outage")
 def test_a_users_file(checkout):
     broker, clients = ACCESS["First example"]
     checkout.serve(broker)
     checkout.run(clients, fails="guess")
     checkout.run(ACCESS["Users file"][1], repeat="mosquitto_pub")
+    checkout.run(*ACCESS["Change a password without an outage"], repeat="mosquitto_pub")
 
     checkout.write(*ACCESS["Anonymous clients"], "users.yml", append=True)
     checkout.run(f"cat >> users.yml <<'END'\n{ACCESS['Rules'][0].text}END")

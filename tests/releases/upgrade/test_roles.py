@@ -44,7 +44,8 @@ def upgrade(nodes, expected):
         nodes.cluster.await_copies(place)
         assert topics(nodes) == expected
         if place < 2:
-            assert nodes.api().request("PUT", VALVE, {}).expect(409)["error"] == "upgrade unfinished"
+            for route, body in (VALVE, {}), (f"{USERS}/ann/changeover", {"password": "second", "seconds": 60}):
+                assert nodes.api().request("PUT", route, body).expect(409)["error"] == "upgrade unfinished"
     await_new_level(nodes.cluster)
 
 

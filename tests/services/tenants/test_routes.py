@@ -54,6 +54,7 @@ CALLS = {
     "POST /api/v1/auth/users": ({"username": "pump", "password": "y", "allow": True}, {}),
     "PUT /api/v1/auth/users/{username}": ({"password": "y"}, {}),
     "DELETE /api/v1/auth/users/{username}": ({}, {}),
+    "PUT /api/v1/auth/users/{username}/changeover": ({"password": "y", "seconds": 0}, {}),
     "POST /api/v1/auth/users/{username}/acl": (RULE, {}),
     "PUT /api/v1/auth/users/{username}/acl": (RULE, {}),
     "DELETE /api/v1/auth/users/{username}/acl/{filter}": ({}, {}),

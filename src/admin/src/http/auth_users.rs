@@ -14,7 +14,9 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use corqtt_auth::{Admin, Edit, EditError, Explanation, NewPassword, NodeRoles};
+use corqtt_auth::{
+    Admin, ChangeoverEnd, Edit, EditError, Explanation, NewPassword, NodeRoles, Particulars,
+};
 use corqtt_codec::TopicFilter;
 use corqtt_shards::Probe;
 use corqtt_shards::delayed::Delay;
@@ -42,6 +44,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .routes(routes!(check_by_query, check_by_body))
         .routes(routes!(users, put_user))
         .routes(routes!(update_user, delete_user))
+        .routes(routes!(change_over))
         .routes(routes!(rules, put_rule, update_rule))
         .routes(routes!(delete_rule))
 }
@@ -62,6 +65,9 @@ struct MqttUser {
     tenant: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     roles: Vec<String>,
+    /// During a changeover, when the old password ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    old_password_until: Option<String>,
     /// With `all_sources`: the name of the user's source.
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<String>,
@@ -105,6 +111,27 @@ struct ChangedMqttUser {
     tenant: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     roles: Vec<String>,
+    /// During a changeover, when the old password ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    old_password_until: Option<String>,
+}
+
+/// An unknown field is refused, since a mistyped `password` would only move the end.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct MqttUserChangeover {
+    /// The new password. If absent, only the end of the old one moves.
+    password: Option<String>,
+    /// For how long the old password works from now on; 0 ends it.
+    seconds: u32,
+    /// `false` hashes a password that has the form of a hash, too.
+    hashed: Option<bool>,
+    /// The password is at least 128 random bits, so with `password-hash: auto` it gets the fast hash.
+    #[serde(default)]
+    generated: bool,
+    /// As in the query.
+    #[serde(rename = "tenant")]
+    _tenant: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -160,6 +187,8 @@ impl From<EditError> for Failure {
             EditError::RoleInUse { .. } => conflict("role in use"),
             EditError::RolesNotShared => conflict("roles not shared"),
             EditError::RolesShared => conflict("roles shared"),
+            EditError::ChangeoverRunning(_) => conflict("changeover running"),
+            EditError::NoOldPassword => conflict("no old password"),
             EditError::UpgradeUnfinished => conflict("upgrade unfinished"),
             EditError::Exists => exists(error.to_string()),
             EditError::Invalid(why) => Self::bad_request(why),
@@ -216,28 +245,33 @@ async fn changed(sources: &Sources, username: String) -> Answer<ChangedMqttUser>
     // the change is made, so a source that fails now must not turn the answer into an error
     let stored = admin(sources)?.user(username.clone()).await.ok().flatten();
     let (allow, tenant) = stored.map_or((None, None), |(_, allow, tenant)| (Some(allow), tenant));
-    let members = admin(sources)?.members(Some(username.clone())).await;
+    let found = admin(sources)?.particulars(Some(username.clone())).await;
+    let found = found
+        .unwrap_or_default()
+        .remove(&username)
+        .unwrap_or_default();
     Ok(Json(ChangedMqttUser {
-        roles: members
-            .unwrap_or_default()
-            .into_values()
-            .flatten()
-            .collect(),
+        roles: found.roles,
+        old_password_until: found.changeover_end.map(|end| end.to_string()),
         username,
         allow,
         tenant,
     }))
 }
 
-async fn stored_form(sources: &Sources, change: &MqttUserChange) -> Result<String, Failure> {
-    check_text("password", &change.password)?;
-    let new = match (change.generated, change.hashed) {
+async fn stored_form(
+    sources: &Sources,
+    password: String,
+    generated: bool,
+    hashed: Option<bool>,
+) -> Result<String, Failure> {
+    check_text("password", &password)?;
+    let new = match (generated, hashed) {
         (true, _) => NewPassword::Generated,
         (false, Some(false)) => NewPassword::Chosen,
         (false, _) => NewPassword::MaybeHashed,
     };
-    let password = new(change.password.clone());
-    Ok(admin(sources)?.stored_form(password).await?)
+    Ok(admin(sources)?.stored_form(new(password)).await?)
 }
 
 fn checked(rule: &AclRule) -> Result<(String, i64), Failure> {
@@ -279,10 +313,10 @@ async fn users(
 ) -> Result<Response, Failure> {
     let admin = admin(&sources)?;
     let users = admin.users(username.as_deref()).await?.into_iter();
-    let mut members = admin.members(username.clone()).await?;
+    let mut particulars = admin.particulars(username.clone()).await?;
     let users = users.map(|user| {
-        let roles = members.remove(&user.0).unwrap_or_default();
-        (user, None, roles)
+        let found = particulars.remove(&user.0).unwrap_or_default();
+        (user, None, found)
     });
     let (mut users, mut unlisted) = (Vec::from_iter(users), None);
     if all_sources {
@@ -291,21 +325,22 @@ async fn users(
             *source = Some(own.clone());
         }
         let of_others = others.users.into_iter();
-        users.extend(of_others.map(|(source, user)| (user, Some(source), Vec::new())));
+        users.extend(of_others.map(|(source, user)| (user, Some(source), Particulars::default())));
         let names = Vec::from_iter(others.unlisted.into_iter().map(|(name, _)| name));
         unlisted = Some([("x-unlisted-sources", names.join(","))]);
     }
     users.retain(|((name, _, tenant), ..)| {
         sources.scope.covers(tenant.as_deref()) && username.as_ref().is_none_or(|only| only == name)
     });
-    users.sort_unstable();
+    users.sort_unstable_by(|one, other| (&one.0, &one.1).cmp(&(&other.0, &other.1)));
     let users = users
         .into_iter()
-        .map(|((username, allow, tenant), source, roles)| MqttUser {
+        .map(|((username, allow, tenant), source, found)| MqttUser {
             username,
             allow,
             tenant,
-            roles,
+            roles: found.roles,
+            old_password_until: found.changeover_end.map(|end| end.to_string()),
             source,
         });
     Ok((unlisted, Json(Vec::from_iter(users))).into_response())
@@ -324,7 +359,7 @@ async fn put_user(
     if user.password.is_empty() {
         return Err(Failure::bad_request("password is missing"));
     }
-    let password = stored_form(&sources, &user).await?;
+    let password = stored_form(&sources, user.password, user.generated, user.hashed).await?;
     let allow = user.allow.unwrap_or(false);
     let tenant = tenant(&sources).or(user.tenant);
     let put = match precondition {
@@ -376,7 +411,7 @@ async fn update_user(
 ) -> Answer<ChangedMqttUser> {
     let password = match change.password.as_str() {
         "" => None,
-        _ => Some(stored_form(&sources, &change).await?),
+        _ => Some(stored_form(&sources, change.password, change.generated, change.hashed).await?),
     };
     // otherwise a mistyped key would pass for a withdrawn login
     if password.is_none()
@@ -395,6 +430,22 @@ async fn update_user(
         roles: change.roles,
     };
     edit(&sources, &username, update).await?;
+    changed(&sources, username).await
+}
+
+/// Gives a user of the users file a new password, and lets the old one work for a while too; or moves the end of that time.
+#[utoipa::path(put, path = "/api/v1/auth/users/{username}/changeover", tag = "auth", params(Scoped, ("username" = String, Path)), request_body = MqttUserChangeover, responses((status = OK, body = ChangedMqttUser)))]
+async fn change_over(
+    Scoped(sources): Scoped,
+    PathParts(username): PathParts<String>,
+    JsonBody(change): JsonBody<MqttUserChangeover>,
+) -> Answer<ChangedMqttUser> {
+    let password = match change.password {
+        Some(new) => Some(stored_form(&sources, new, change.generated, change.hashed).await?),
+        None => None,
+    };
+    let end = ChangeoverEnd::after(change.seconds);
+    edit(&sources, &username, Edit::Changeover { password, end }).await?;
     changed(&sources, username).await
 }
 

@@ -65,6 +65,7 @@ const ROWS: &[(&str, Reach)] = &[
     ("/api/v1/auth/import",                Reach::Table),
     ("/api/v1/auth/users",                 Reach::Account),
     ("/api/v1/auth/users/{}",              Reach::Account),
+    ("/api/v1/auth/users/{}/changeover",   Reach::Names),
     ("/api/v1/auth/users/{}/acl",          Reach::Names),
     ("/api/v1/auth/users/{}/acl/{}",       Reach::Names),
     ("/dashboard/login",                   Reach::Caller),

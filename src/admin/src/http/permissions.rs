@@ -75,6 +75,7 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/auth/users",                  Read,       Api),
         ("POST",        "/api/v1/auth/users",                  Admin,      Api),
         ("PUT DELETE",  "/api/v1/auth/users/{}",               Admin,      Api),
+        ("PUT",         "/api/v1/auth/users/{}/changeover",    Admin,      Api),
         ("GET",         "/api/v1/auth/users/{}/acl",           Read,       Api),
         ("POST PUT",    "/api/v1/auth/users/{}/acl",           Admin,      Api),
         ("DELETE",      "/api/v1/auth/users/{}/acl/{}",        Admin,      Api),

@@ -15,8 +15,9 @@ use corqtt_settings::CertificateUser;
 use super::{Admin, replica, stopping};
 use crate::edit::EditError;
 use crate::loader::Loader;
-use crate::passwd::document::{Document, User};
+use crate::passwd::document::Document;
 use crate::passwd::edit::{self as file, Entries};
+use crate::passwd::user::User;
 use crate::password::{NewPassword, Salted, Scheme, Stored};
 use crate::roles::NodeRoles;
 use crate::user_table::{self, Password, Problems, Row, Table};
@@ -165,6 +166,7 @@ impl Import {
                         acl: file::own_rules(&document, &row.name),
                         tenant: self.tenant_of(row).cloned(),
                         roles: row.roles().map(str::to_owned).collect(),
+                        old_password: None,
                     };
                     entries.insert(row.name.clone(), Some(user));
                 }

@@ -7,7 +7,8 @@
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 
-use super::document::{Document, User};
+use super::document::Document;
+use super::user::User;
 
 const PREFIX: &str = "# corqtt checksum: ";
 /// Only a file with other keys than `users` has this line.

@@ -3,128 +3,31 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, ensure};
-use corqtt_port::locks::lock;
-use corqtt_settings::side_file::{self, Block, Field, Parsed};
-use corqtt_settings::{AuthWay, SettingsError};
-use corqtt_topics::acl::Permission;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use corqtt_settings::AuthWay;
+use corqtt_settings::side_file::{self, Block, Parsed};
+use serde_json::Value;
 
 use super::definitions::{Definitions, Layout};
 use super::lines::{self, Replacement, extent, indentation, lines_from};
-use crate::file_rules::{ACCESS, read_access};
+use super::user::{Slot, User};
 use crate::password::Scheme;
 
 /// Room for the comments with the checksums.
 const COMMENTS_BYTES_MAX: u64 = 256;
-
-/// A user's entry, with its values as they are written.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct User {
-    pub(crate) password: Option<String>,
-    pub(crate) allow: Option<bool>,
-    pub(crate) acl: Vec<(String, i64)>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) tenant: Option<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) roles: Vec<String>,
-}
-
-impl User {
-    fn read(entry: Field<'_>) -> Self {
-        let mut entry = entry.block();
-        let rule = |(filter, access): (String, Field<'_>)| {
-            (filter, access.parse(ACCESS, read_access).unwrap_or(0))
-        };
-        let user = Self::read_without_rules(&mut entry);
-        Self {
-            acl: entry.take("acl").entries().into_iter().map(rule).collect(),
-            ..user
-        }
-    }
-
-    /// Leaves `acl` in the entry.
-    pub(crate) fn read_without_rules(entry: &mut Block<'_>) -> Self {
-        Self {
-            password: entry.take("password").text(),
-            allow: entry.take("allow").bool(),
-            tenant: read_tenant(entry),
-            roles: entry.take("roles").texts(),
-            acl: Vec::new(),
-        }
-    }
-
-    /// False for a key that only has rules, such as a client id.
-    pub(crate) const fn is_account(&self) -> bool {
-        self.password.is_some()
-            || self.allow.is_some()
-            || self.tenant.is_some()
-            || !self.roles.is_empty()
-    }
-
-    /// An empty entry is no user.
-    pub(crate) const fn is_empty(&self) -> bool {
-        !self.is_account() && self.acl.is_empty()
-    }
-
-    pub(super) fn set_rule(&mut self, filter: &str, permission: Permission) {
-        self.acl.retain(|(other, _)| other != filter);
-        self.acl.push((filter.to_owned(), permission as i64));
-    }
-
-    /// The lines of the entry. A JSON string is a quoted YAML string too.
-    fn lines(&self, name: &str, indent: &str) -> Vec<String> {
-        let mut lines = vec![format!("{indent}{}:", Value::from(name))];
-        let fields = [
-            ("password", json!(self.password)),
-            ("allow", json!(self.allow)),
-            ("tenant", json!(self.tenant)),
-            (
-                "roles",
-                json!((!self.roles.is_empty()).then_some(&self.roles)),
-            ),
-        ];
-        for (key, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
-            lines.push(format!("{indent}  {key}: {value}"));
-        }
-        lines.extend((!self.acl.is_empty()).then(|| format!("{indent}  acl:")));
-        let rule = |(filter, access): &(String, i64)| {
-            format!("{indent}    {}: {access}", Value::from(filter.as_str()))
-        };
-        lines.extend(self.acl.iter().map(rule));
-        lines
-    }
-}
-
-/// A `tenant` that is left empty, as by a template's unset variable, refuses the user. Taken as absent, it would admit the user
-/// outside. `null` says that there is none.
-pub(crate) fn read_tenant(user: &mut Block<'_>) -> Option<String> {
-    let is_written = user.has_key("tenant") && !user.is_null("tenant");
-    user.take("tenant")
-        .text()
-        .or_else(|| is_written.then(String::new))
-}
 
 /// A users file, checked and indexed. Each version is read once and passed on.
 #[derive(Clone)]
 pub(crate) struct Document {
     name: String,
     text: Arc<String>,
-    /// Until its first use, because the tree is several times as large as the text.
-    parsed: Arc<Mutex<Option<Parsed>>>,
+    /// The keys beside `users`, whose tree would be several times as large as the text.
+    other_keys: Arc<Parsed>,
     contents: Arc<Contents>,
     /// The checksum of the users, once it was needed.
     pub(super) checksum: OnceLock<String>,
-}
-
-struct Slot {
-    name: String,
-    user: User,
-    /// The index of its first line.
-    line: usize,
 }
 
 struct Contents {
@@ -150,18 +53,13 @@ impl Contents {
         }
         let checks_rules =
             AuthWay::of_key(root, "acl-mode").is_none_or(|mode| mode == AuthWay::Username);
-        let slot = |(name, entry): (String, Field<'_>)| Slot {
-            name,
-            line: entry.line() - 1,
-            user: User::read(entry),
-        };
         let scheme = Scheme::read(root, Scheme::Auto);
-        let mut users = root.take("users").entries();
-        users.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let mut slots = Slot::read_all(root.take("users"));
+        slots.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         let (definitions, layout) = Definitions::read(root);
         let contents = Self {
             scheme,
-            slots: users.into_iter().map(slot).collect(),
+            slots,
             needs_own_rules: definitions.acl.is_empty() && checks_rules,
             definitions,
             layout,
@@ -187,11 +85,12 @@ impl Document {
     pub(crate) fn parse(name: &str, text: impl Into<Arc<String>>) -> anyhow::Result<Self> {
         let text = text.into();
         let parsed = Parsed::new(name, &text)?;
-        let contents = parsed.clone().read(None, Contents::read)?;
+        let other_keys = Arc::new(parsed.without("users"));
+        let contents = parsed.read(None, Contents::read)?;
         Ok(Self {
             name: name.to_owned(),
             text,
-            parsed: Arc::new(Mutex::new(Some(parsed))),
+            other_keys,
             contents: Arc::new(contents),
             checksum: OnceLock::new(),
         })
@@ -201,10 +100,13 @@ impl Document {
         &self.text
     }
 
-    /// Each call but the first parses the text again.
-    pub(crate) fn take_parsed(&self) -> Result<Parsed, SettingsError> {
-        let kept = lock(&self.parsed).take();
-        kept.map_or_else(|| Parsed::new(&self.name, &self.text), Ok)
+    pub(crate) fn other_keys(&self) -> &Parsed {
+        &self.other_keys
+    }
+
+    /// In the order of their names.
+    pub(crate) fn slots(&self) -> &[Slot] {
+        &self.contents.slots
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = (String, Option<User>)> {
@@ -379,7 +281,7 @@ impl Document {
     /// The new text, and whether each user has lines of its own.
     fn edit(&self, entries: &BTreeMap<String, Option<User>>) -> anyhow::Result<(String, bool)> {
         let (old, starts) = (self.text(), lines::starts(self.text()));
-        let offset = |slot: &Slot| starts.get(slot.line).copied().unwrap_or(old.len());
+        let offset = |slot: &Slot| starts.get(slot.line - 1).copied().unwrap_or(old.len());
         let firsts = || self.contents.slots.iter().map(offset);
         // an entry at the margin shares its line with `users:` or with other keys
         let has_lines = firsts().all(|at| old[at..].starts_with(' '));
@@ -454,6 +356,17 @@ mod tests {
             edited(FILE, "a: \"#", Some("new")).expect("added"),
             FILE.replace("b\n", added)
         );
+    }
+
+    #[test]
+    fn format_1_of_an_old_password_stays_readable() {
+        const RECORD: &str = r#"{"password":"b","allow":null,"acl":[],"old_password":{"stored":"a","end":1896091200}}"#;
+        const FILE: &str = "users:\n  \"ann\":\n    password: \"b\"\n    old-password: \"a\"\n    old-password-until: \"2030-01-31T12:00:00Z\"\n";
+        let user: User = serde_json::from_str(RECORD).expect("format 1");
+        assert_eq!(serde_json::to_string(&user).expect("JSON"), RECORD);
+        let empty = Document::parse("users.yml", String::new()).expect("an empty file");
+        let written = empty.with_user("ann", Some(&user)).expect("added");
+        assert_eq!(written.text(), FILE);
     }
 
     #[test]

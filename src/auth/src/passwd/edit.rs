@@ -9,7 +9,8 @@ use anyhow::Context;
 use corqtt_settings::side_file;
 
 use super::definitions::Definitions;
-use super::document::{Document, User};
+use super::document::Document;
+use super::user::User;
 use super::{check_folder, has_text, lock, replace};
 use crate::edit::{Edit, EditError, Listed};
 
@@ -167,11 +168,22 @@ pub(crate) fn apply(document: &Document, before: Entry, edit: Edit) -> Result<En
         } if exists => return Err(EditError::Exists),
         Edit::PutUser {
             password, allow, ..
-        } => (user.password, user.allow) = (Some(password), Some(allow)),
-        Edit::UpdateUser { .. } if !exists => return Err(EditError::Unknown),
+        } => {
+            user.set_password(password);
+            user.allow = Some(allow);
+        }
+        Edit::UpdateUser { .. } | Edit::Changeover { .. } if !exists => {
+            return Err(EditError::Unknown);
+        }
         Edit::UpdateUser {
             password, allow, ..
-        } => (user.password, user.allow) = (password.or(user.password), allow.or(user.allow)),
+        } => {
+            if let Some(password) = password {
+                user.set_password(password);
+            }
+            user.allow = allow.or(user.allow);
+        }
+        Edit::Changeover { password, end } => user.change_over(password, end)?,
         Edit::DeleteUser | Edit::DeleteUserOf(_) => user = User::default(),
         Edit::UpdateRule { filter, .. } if user.acl.iter().all(|(other, _)| *other != filter) => {
             return Err(EditError::Unknown);

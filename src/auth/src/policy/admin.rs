@@ -140,6 +140,10 @@ impl Policy {
             let why = "only the users of a users file have roles; give this one rules instead";
             return Err(EditError::Unsupported(why.to_owned()));
         }
+        if matches!(edit, Edit::Changeover { .. }) {
+            let why = "only the users of a users file can keep an old password; add a second user instead";
+            return Err(EditError::Unsupported(why.to_owned()));
+        }
         let is_done = self.with_server(|server| server.edit(key, edit)).await?;
         is_done.then_some(()).ok_or_else(|| edit.refusal())
     }

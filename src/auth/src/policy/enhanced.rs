@@ -12,6 +12,7 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::auth::{LoginKey, Proof, Verdict};
 use lru::LruCache;
 
+use super::changeover::admit_with_old_password;
 use super::{Client, Policy, in_tenant, name};
 use crate::directory::Purpose;
 use crate::fingerprint::{self, Fingerprint};
@@ -69,10 +70,11 @@ impl Policy {
             .find(accounts, client, key, Purpose::WrongPassword)
             .await?;
         let name = name(key, &client);
-        let stored = account.value.password().ok();
-        let (salt, iterations) = match stored.and_then(stored_verifier) {
-            Some(verifier) => {
-                self.decoy.replace(stored.cloned());
+        let old = self.changeover(name, &account.value).map(|it| &it.password);
+        let mut passwords = account.value.password().into_iter().chain(old);
+        let (salt, iterations) = match passwords.find_map(|it| Some((it, stored_verifier(it)?))) {
+            Some((stored, verifier)) => {
+                self.decoy.replace(Some(stored.clone()));
                 (verifier.salt, verifier.iterations)
             }
             None => {
@@ -126,29 +128,52 @@ impl Policy {
         let (client, name) = (&*client, name(key, &client));
         self.is_whitelisted(client, Refusal::login)?;
         let stored = account.value.password();
-        let verifier = match stored.cloned().unwrap_or_else(|_| self.decoy(accounts)) {
-            Stored::Plain(password) => {
-                let salt = salt_for(name);
-                let derive = move || Verifier::derive(&password, &salt, scram::ITERATIONS);
-                let flow = Flow::new(&client.remote, name);
-                Some(self.compute(flow, derive).await?)
-            }
-            other => stored_verifier(&other),
-        };
-        let signature = verifier
+        let flow = Flow::new(&client.remote, name);
+        let checked = stored.cloned().unwrap_or_else(|_| self.decoy(accounts));
+        let verifier = self.verifier(checked, name, flow).await?;
+        let finish = |verifier: &Verifier| exchange.finish(message, verifier);
+        let mut signature = verifier
             .as_ref()
-            .map(|verifier| exchange.finish(message, verifier));
-        stored.map_err(Refusal::login)?;
-        let signature = signature
-            .ok_or_else(|| Refusal::login("the stored password is not in the SCRAM form"))?;
-        let signature = signature.ok_or_else(|| Refusal::login("wrong password"))?;
+            .and_then(finish)
+            .filter(|_| stored.is_ok());
+        let changeover = self.changeover(name, &account.value);
+        let changeover = changeover.filter(|_| signature.is_none());
+        if let Some(changeover) = changeover {
+            let old = self.verifier(changeover.password.clone(), name, flow);
+            signature = old.await?.as_ref().and_then(finish);
+        }
+        let signature = signature.ok_or_else(|| {
+            Refusal::login(match (stored, verifier) {
+                (Err(cause), _) => cause,
+                (_, None) => "the stored password is not in the SCRAM form",
+                _ => "wrong password",
+            })
+        })?;
         let mut grant = self
             .grant(client, key, Proof::Password, Some(account.age))
             .await?;
         grant.username.clone_from(&client.username);
         grant.password = account.value.password_tag();
+        if let Some(changeover) = changeover {
+            admit_with_old_password(&mut grant, client, changeover);
+        }
         grant.data = signature.into_bytes().into();
         in_tenant(grant, account.value.tenant()?)
+    }
+
+    /// `None`: the password is stored in a form that SCRAM cannot use.
+    async fn verifier(
+        &self,
+        stored: Stored,
+        name: &str,
+        flow: Flow,
+    ) -> Result<Option<Verifier>, Refusal> {
+        let Stored::Plain(password) = stored else {
+            return Ok(stored_verifier(&stored));
+        };
+        let salt = salt_for(name);
+        let derive = move || Verifier::derive(&password, &salt, scram::ITERATIONS);
+        self.compute(flow, derive).await.map(Some)
     }
 
     /// The user of the connection's exchange, or of the message that begins one.

@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use corqtt_port::auth::{LoginKey, PasswordTag, Proof, Verdict};
 
+use super::changeover::admit_with_old_password;
 use super::{Client, Policy, in_tenant, name};
 use crate::cache::Aged;
 use crate::directory::Purpose;
 use crate::password::{Salted, Stored};
 use crate::pool::Flow;
 use crate::refusal::Refusal;
-use crate::source::{Account, Accounts, Logins};
+use crate::source::{Account, Accounts, Changeover, Logins};
 use crate::verified::Checked;
 
 impl Policy {
@@ -28,8 +29,16 @@ impl Policy {
     ) -> Result<Verdict, Refusal> {
         let (client, account) = self.find(accounts, client, key, Purpose::Login).await?;
         let is_renamed = matches!(client, Cow::Owned(_));
+        let mut changeover = None;
         let (proof, account) = if is_renamed && self.is_whitelisted(&client, Refusal::login)? {
             (Proof::List, account)
+        } else if let Some(running) = self.changeover(name(key, &client), &account.value)
+            && self
+                .is_old_password(accounts, (&client, key), &account.value, running, password)
+                .await?
+        {
+            changeover = Some(running);
+            (Proof::Password, account)
         } else {
             let checked = self.check_password(accounts, &client, key, account, password);
             (Proof::Password, checked.await?)
@@ -39,25 +48,29 @@ impl Policy {
         if proof == Proof::Password {
             grant.password = account.value.password_tag();
         }
+        if let Some(changeover) = changeover {
+            admit_with_old_password(&mut grant, &client, changeover);
+        }
         if is_renamed {
             grant.username.clone_from(&client.username);
         }
         in_tenant(grant, account.value.tenant()?)
     }
 
-    /// Checks that the source still stores the password that a connected client has proved.
+    /// Checks that the source still stores the password that a connected client has proved. Returns its changeover if it is the
+    /// user's old one.
     pub(super) async fn check_unchanged(
         &self,
         client: &Client,
         proved: PasswordTag,
         purpose: Purpose,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Option<&Changeover>, Refusal> {
         let (Logins::Stored(accounts), Some(login)) = (self.file.source.logins(), client.login)
         else {
-            return Ok(());
+            return Ok(None);
         };
         if self.is_whitelisted(client, Refusal::revoked)? {
-            return Ok(());
+            return Ok(None);
         }
         let (_, mut account) = self.find(accounts, client, login.key, purpose).await?;
         // the cache may be older than the account that the login has seen
@@ -66,8 +79,10 @@ impl Policy {
                 .find(accounts, client, login.key, Purpose::Fresh)
                 .await?;
         }
+        let changeover = self.changeover(name(login.key, client), &account.value);
         match account.value.password() {
-            Ok(stored) if stored.tag() == Some(proved) => Ok(()),
+            Ok(stored) if stored.tag() == Some(proved) => Ok(None),
+            _ if changeover.is_some_and(|it| it.password.tag() == Some(proved)) => Ok(changeover),
             Err(cause) if !account.value.is_allowed() => Err(Refusal::revoked(cause)),
             _ => Err(Refusal::login("its password was changed")),
         }
@@ -158,16 +173,23 @@ impl Policy {
         password: &[u8],
         flow: Flow,
     ) -> Result<bool, Refusal> {
-        let (common, refusals) = (&self.common, flow.of_refusals());
-        let hash = async || self.hash(stored.clone(), password, flow).await;
-        let checking = common
-            .verified
-            .check(&stored, password, self.file.cache.size, hash);
-        match checking.await? {
+        let refusals = flow.of_refusals();
+        match self.check_slowly(&stored, password, flow).await? {
             Checked::Right => Ok(true),
             Checked::Wrong => self.compute(refusals, || false).await,
             Checked::WrongLikeAnother => self.hash(stored, password, refusals).await,
         }
+    }
+
+    pub(super) async fn check_slowly(
+        &self,
+        stored: &Arc<str>,
+        password: &[u8],
+        flow: Flow,
+    ) -> Result<Checked, Refusal> {
+        let hash = async || self.hash(stored.clone(), password, flow).await;
+        let (verified, size) = (&self.common.verified, self.file.cache.size);
+        verified.check(stored, password, size, hash).await
     }
 
     async fn hash(&self, stored: Arc<str>, password: &[u8], flow: Flow) -> Result<bool, Refusal> {

@@ -121,7 +121,7 @@ pub(crate) fn abandoned(cluster: &Proposer) -> Result<Vec<(String, u64)>, String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::passwd::document::User;
+    use crate::passwd::user::User;
 
     #[test]
     fn format_1_stays_readable() {

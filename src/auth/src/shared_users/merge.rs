@@ -5,8 +5,8 @@ use std::fmt;
 
 use super::baseline::Seen;
 use super::records::Recorded;
-use crate::passwd::document::User;
 use crate::passwd::edit::Entry;
+use crate::passwd::user::User;
 
 pub(super) struct Sides<'a> {
     pub(super) file: &'a Entry,
@@ -69,6 +69,7 @@ pub(super) fn merge(sides: &Sides<'_>, is_retired: impl FnOnce(&str) -> bool) ->
             {
                 let with_current = |current: &User| User {
                     password: current.password.clone(),
+                    old_password: current.old_password.clone(),
                     ..user.clone()
                 };
                 let entry = present(current)

@@ -5,14 +5,21 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use corqtt_codec::namespace;
-use corqtt_settings::side_file::Field;
+use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Permission, Rule};
 
 use super::Account;
-use crate::file_rules::{Warnings, read_rules};
-use crate::passwd::document::User;
+use crate::changeover::ChangeoverEnd;
+use crate::file_rules::{self, Warnings};
+use crate::passwd::user::{Slot, User};
 use crate::password::{Scheme, Stored};
 use crate::roles::Roles;
+
+/// A user's old password, which works beside the new one until `end`.
+pub(crate) struct Changeover {
+    pub(crate) password: Stored,
+    pub(crate) end: ChangeoverEnd,
+}
 
 /// What the files have under one key.
 #[derive(Default)]
@@ -20,6 +27,7 @@ pub(super) struct Draft {
     pub(super) account: Option<Account>,
     pub(super) rules: Vec<Rule>,
     pub(super) roles: Vec<String>,
+    pub(super) changeover: Option<Box<Changeover>>,
 }
 
 /// The contents of the files, before the rules are compiled.
@@ -49,10 +57,20 @@ impl Contents {
         Account::new(is_allowed, stored.unwrap_or(Stored::Unusable))
     }
 
-    pub(super) fn read_user(&mut self, name: &str, user: Field<'_>, scheme: &Scheme, file: &Path) {
-        let (line, mut entry) = (user.line(), user.block());
-        let user = User::read_without_rules(&mut entry);
-        let rules = read_rules(entry.take("acl"), file, &mut self.warnings);
+    /// A rule that cannot work becomes a problem of `root`.
+    pub(super) fn add_user(&mut self, slot: &Slot, scheme: &Scheme, root: &Block<'_>, file: &Path) {
+        let (name, user, line) = (slot.name.as_str(), &slot.user, slot.line);
+        let draft = self.draft(name, user, scheme);
+        for (rule, &line) in draft.rules.iter().zip(&slot.rule_lines) {
+            match file_rules::check(rule) {
+                Ok(None) => {}
+                Ok(Some(warning)) => self.warnings.add(file, line, warning),
+                Err(problem) => {
+                    let keys = format!("users.{name}.acl.{}", rule.filter());
+                    root.refuse_at(line, &keys, problem);
+                }
+            }
+        }
         if !user.tenant.as_deref().is_none_or(namespace::is_name) {
             let rule = namespace::NAME_RULE;
             let text =
@@ -65,32 +83,36 @@ impl Contents {
             );
             self.warnings.add(file, line, text);
         }
-        let draft = self.draft(name, user, rules, scheme);
         self.drafts.insert(name.into(), draft);
     }
 
     /// Replaces what the file has under `name`.
     pub(super) fn override_user(&mut self, name: &str, user: Option<&User>, scheme: &Scheme) {
-        let user = user.cloned().unwrap_or_default();
-        let rule =
-            |(filter, access): &(String, i64)| Rule::new(filter, Permission::from_number(*access));
-        let rules = user.acl.iter().map(rule).collect();
-        let draft = self.draft(name, user, rules, scheme);
+        let draft = user.map_or_default(|user| self.draft(name, user, scheme));
         self.drafts.insert(name.into(), draft);
     }
 
-    fn draft(&mut self, name: &str, user: User, rules: Vec<Rule>, scheme: &Scheme) -> Draft {
-        // an empty entry is no user
-        let account = (user.is_account() || !rules.is_empty()).then(|| {
+    fn draft(&mut self, name: &str, user: &User, scheme: &Scheme) -> Draft {
+        let account = (!user.is_empty()).then(|| {
             let stored = user.password.as_ref();
             let stored = stored.map(|text| scheme.stored(text.as_bytes()));
             self.account(name, user.allow.unwrap_or(true), stored)
                 .in_tenant(user.tenant.as_deref())
         });
+        let changeover = user.old_password.as_ref().map(|old| {
+            let (password, end) = (scheme.stored(old.stored.as_bytes()), old.end);
+            if password == Stored::Unusable {
+                self.unusable.push(name.to_owned());
+            }
+            Box::new(Changeover { password, end })
+        });
+        let rule =
+            |(filter, access): &(String, i64)| Rule::new(filter, Permission::from_number(*access));
         Draft {
             account,
-            rules,
-            roles: user.roles,
+            rules: user.acl.iter().map(rule).collect(),
+            roles: user.roles.clone(),
+            changeover,
         }
     }
 }

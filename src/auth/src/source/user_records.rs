@@ -8,7 +8,7 @@ use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Account;
-use super::contents::{Contents, Draft};
+use super::contents::{Changeover, Contents, Draft};
 use crate::interner::Interner;
 use crate::roles::{Membership, Roles};
 
@@ -19,6 +19,15 @@ pub(crate) struct Member {
     pub(crate) membership: Result<Membership, String>,
 }
 
+/// Users who are refused because the file lacks one of their roles.
+#[derive(Clone, Debug)]
+pub struct MissingRole {
+    /// That of the first such user.
+    pub role: String,
+    pub user: String,
+    pub users: usize,
+}
+
 /// What the files have under one key.
 pub(super) struct Record {
     pub(super) name: Box<str>,
@@ -26,6 +35,7 @@ pub(super) struct Record {
     /// With the common rules joined in. `None`: the key has no rules of its own.
     pub(super) rules: Option<Arc<Rules>>,
     pub(super) member: Option<Arc<Member>>,
+    pub(super) changeover: Option<Box<Changeover>>,
     pub(super) digest: u64,
 }
 
@@ -60,6 +70,19 @@ impl Records {
         let accounts = self.records.iter().filter(|it| it.account.is_some());
         accounts.map(|record| &*record.name)
     }
+
+    pub(crate) fn missing_role(&self) -> Option<MissingRole> {
+        let mut refused = self.records.iter().filter_map(|record| {
+            let role = record.member.as_ref()?.membership.as_ref().err()?;
+            Some((role, &record.name))
+        });
+        let (role, user) = refused.next()?;
+        Some(MissingRole {
+            role: role.clone(),
+            user: user.to_string(),
+            users: 1 + refused.count(),
+        })
+    }
 }
 
 struct Compiler {
@@ -92,6 +115,7 @@ impl Compiler {
             member: (!draft.roles.is_empty())
                 .then(|| self.member(draft.roles, &draft.rules, roles)),
             account: draft.account,
+            changeover: draft.changeover,
             name,
         }
     }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Matching, Rule, Rules};
 
-use super::contents::Contents;
+use super::contents::{Changeover, Contents};
 use super::gains::gain_warnings;
 use super::user_records::{Member, Records, digest_of_rules};
 use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
 use crate::edit::Listed;
 use crate::file_rules::read_rules;
 use crate::passwd::edit::Entries;
+use crate::passwd::user::Slot;
 use crate::password::{Scheme, Stored};
 use crate::roles::Roles;
 
@@ -37,11 +38,12 @@ impl Users {
     /// Begins the warning about a file without users.
     pub(crate) const NO_USERS: &str = "there are no users";
 
-    /// `overrides` count instead of the file's entries. `located` gets the warnings that name their own file and line.
+    /// `slots` are the users that were taken out of `root` before, and `overrides` count instead of the file's. `located` gets
+    /// the warnings that name their own file and line.
     pub(crate) fn read(
         root: &mut Block<'_>,
         path: &Path,
-        overrides: &Entries,
+        (slots, overrides): (&[Slot], &Entries),
         warnings: &mut Vec<String>,
         located: &mut Vec<String>,
     ) -> Self {
@@ -57,8 +59,8 @@ impl Users {
         let mut contents = Contents::default();
         contents.common = read_rules(root.take("acl"), path, &mut contents.warnings);
         contents.roles = Roles::read(root.take("roles"), path, matching, &mut contents.warnings);
-        for (name, user) in users.entries() {
-            contents.read_user(&name, user, &scheme, path);
+        for slot in slots.iter().chain(&Slot::read_all(users)) {
+            contents.add_user(slot, &scheme, root, path);
         }
         for (name, user) in overrides {
             contents.override_user(name, user.as_ref(), &scheme);
@@ -125,6 +127,12 @@ impl Users {
     /// `None`: the user has no roles.
     pub(crate) fn member(&self, name: &str) -> Option<&Member> {
         self.records.get(name)?.member.as_deref()
+    }
+
+    /// `None` unless the user's old password still works.
+    pub(crate) fn changeover(&self, name: &str) -> Option<&Changeover> {
+        let changeover = self.records.get(name)?.changeover.as_deref();
+        changeover.filter(|it| it.end.time_left().is_some())
     }
 
     /// Whether a role makes the user's name its client id.

@@ -26,8 +26,9 @@ const USERS: &[Column] = &[
     ("TENANT", "/tenant", plain),
     ("ALLOWED", "/allow", plain),
     ("ROLES", "/roles", plain),
-    ("SOURCE", "/source", plain),
 ];
+const SOURCE: Column = ("SOURCE", "/source", plain);
+const CHANGEOVER: Column = ("OLD PASSWORD UNTIL", "/old_password_until", plain);
 const RULES: &[Column] = &[("FILTER", "/topic", plain), ("ACCESS", "/access", access)];
 
 fn access(value: &Value) -> String {
@@ -132,19 +133,22 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> Result<()> {
             let answer = ctl.send(Method::PUT, &route(&user)?, &json!({"roles": roles}))?;
             ctl.changed(&answer, &format!("changed the roles of {user}"))
         }
-        UserCommand::Passwd { user, generate } => {
-            let (route, password) = (route(&user)?, new_password(generate)?);
-            let body = json!({"password": password, "hashed": false, "generated": generate});
-            let changed = ctl.send(Method::PUT, &route, &body).map(drop);
-            let done = match &changed {
-                Ok(()) => "changed the password of",
-                Err(error) if generate && may_be_stored(error) => {
-                    "this may have changed the password of"
-                }
-                Err(_) => return changed,
-            };
-            report_password(ctl, &user, generate.then_some(&password), done).and(changed)
+        UserCommand::Passwd {
+            user,
+            keep_old,
+            keep_password: true,
+            ..
+        } => {
+            let (route, body) = (route(&user)? + "/changeover", json!({"seconds": keep_old}));
+            let answer = ctl.send(Method::PUT, &route, &body)?;
+            ctl.changed(&answer, &end_of_changeover(&answer, &user))
         }
+        UserCommand::Passwd {
+            user,
+            generate,
+            keep_old,
+            ..
+        } => change_password(ctl, &user, route(&user)?, generate, keep_old),
         UserCommand::Acl {
             user,
             rules,
@@ -167,6 +171,40 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> Result<()> {
     }
 }
 
+fn change_password(
+    ctl: &Context,
+    user: &str,
+    mut route: String,
+    generate: bool,
+    keep_old: Option<u32>,
+) -> Result<()> {
+    let password = new_password(generate)?;
+    let mut body = json!({"password": password, "hashed": false, "generated": generate});
+    if let Some(seconds) = keep_old {
+        route += "/changeover";
+        body["seconds"] = seconds.into();
+    }
+    let changed = ctl.send(Method::PUT, &route, &body);
+    let done = match &changed {
+        Ok(_) => "changed the password of",
+        Err(error) if generate && may_be_stored(error) => "this may have changed the password of",
+        Err(_) => return changed.map(drop),
+    };
+    report_password(ctl, user, generate.then_some(&password), done)?;
+    let answer = changed?;
+    if keep_old.is_some() {
+        tell(&end_of_changeover(&answer, user));
+    }
+    Ok(())
+}
+
+fn end_of_changeover(answer: &Value, user: &str) -> String {
+    match answer["old_password_until"].as_str() {
+        Some(end) => format!("the old password of {user} works until {end}"),
+        None => format!("the old password of {user} no longer works"),
+    }
+}
+
 fn list_users(ctl: &Context) -> Result<()> {
     let answer = ctl.answer(Method::GET, ALL_USERS_ROUTE, None)?;
     let (users, unlisted) = (items(&answer.json), answer.header("x-unlisted-sources"));
@@ -174,7 +212,13 @@ fn list_users(ctl: &Context) -> Result<()> {
         || users
             .iter()
             .any(|user| user["source"] != users[0]["source"]);
-    ctl.list(&USERS[..USERS.len() - usize::from(!has_several)], users, 0)?;
+    let has_changeover = users
+        .iter()
+        .any(|user| user["old_password_until"].is_string());
+    let mut columns = USERS.to_vec();
+    columns.extend(has_several.then_some(SOURCE));
+    columns.extend(has_changeover.then_some(CHANGEOVER));
+    ctl.list(&columns, users, 0)?;
     if !unlisted.is_empty() {
         tell(&format!(
             "the users of these sources cannot be listed: {unlisted}"

@@ -403,6 +403,12 @@ pub(super) enum UserCommand {
         /// Make a random password, and print it
         #[arg(long)]
         generate: bool,
+        /// Let the old password work for so long too, such as 7d
+        #[arg(long, value_name = "DURATION", value_parser = corqtt_auth::parse_changeover)]
+        keep_old: Option<u32>,
+        /// Only move the end of the old password; --keep-old=0s ends it now
+        #[arg(long, requires = "keep_old", conflicts_with = "generate")]
+        keep_password: bool,
     },
     /// List or change a user's rules
     Acl {

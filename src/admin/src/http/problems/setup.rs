@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corqtt_auth::OldFile;
+use corqtt_auth::{MissingRole, OldFile};
 
 use super::peers::Peers;
 use super::report::{LOSS_SHOWN, Part, Report};
@@ -29,6 +29,7 @@ pub(super) struct Setup {
     not_applied: Vec<Reloaded>,
     old_files: Vec<OldFile>,
     admits_nobody: bool,
+    missing_role: Option<MissingRole>,
     /// The cluster would share its roles and common rules if all nodes had the same.
     awaits_equal_definitions: bool,
     differences: Vec<(Difference, Duration)>,
@@ -57,6 +58,10 @@ impl Setup {
                 .auth_admin
                 .as_ref()
                 .is_some_and(|auth| auth.admits_nobody()),
+            missing_role: sources
+                .auth_admin
+                .as_ref()
+                .and_then(|auth| auth.missing_role()),
             awaits_equal_definitions: (sources.auth_admin.as_ref().zip(sources.cluster.as_ref()))
                 .is_some_and(|(auth, cluster)| auth.awaits_equal_definitions(cluster)),
             differences: agreement.differences(&sources.profile()),
@@ -171,6 +176,9 @@ impl Part for Setup {
         self.peers.report(to);
         to.about("the users file", "auth");
         to.error(self.admits_nobody, "has no users, so no client can log in; add one, or put back a copy of the file, with restore-users: true if it is YAML");
+        if let Some(MissingRole { role, user, users }) = &self.missing_role {
+            to.warning(true, &format!("lacks roles of {users} user(s), who are refused, first the role {role:?} of {user:?}; put the role back under roles, or take it from its users"));
+        }
         for OldFile { path, rewritten_at } in &self.old_files {
             to.about(format!("the users file {}", path.display()), "auth");
             match rewritten_at.map(|at| at.elapsed()) {

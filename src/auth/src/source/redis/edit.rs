@@ -121,6 +121,7 @@ impl Editable for Redis {
                     };
                     return self.update(&self.auth_prefix, key, change).await;
                 }
+                Edit::Changeover { .. } => return Ok(false),
                 Edit::DeleteUser | Edit::DeleteUserOf(_) => {
                     self.query::<()>(cmd("HDEL").arg(&self.auth_prefix).arg(key))
                         .await?;

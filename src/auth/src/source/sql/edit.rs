@@ -96,6 +96,7 @@ impl<D: Database> Sql<D> {
             Edit::UpdateUser { .. } => {
                 exists(&account().await?).then(|| self.update_user(key, edit))
             }
+            Edit::Changeover { .. } => None,
             Edit::DeleteUserOf(tenant)
                 if account().await? == Account::Forbidden(Forbidden::Ambiguous) =>
             {

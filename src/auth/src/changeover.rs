@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The end of a *changeover*, until which a user's old password works beside the new one.
+
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+/// In seconds of Unix time, so that it is the same on all nodes and after a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeoverEnd(u64);
+
+impl ChangeoverEnd {
+    /// `None` for 0 seconds.
+    #[must_use]
+    pub fn after(seconds: u32) -> Option<Self> {
+        // rounded up, so that the changeover is never shorter than asked
+        (seconds > 0).then(|| Self(unix_time().as_secs() + 1 + u64::from(seconds)))
+    }
+
+    /// `None` once it has passed.
+    pub(crate) fn time_left(self) -> Option<Duration> {
+        Duration::from_secs(self.0).checked_sub(unix_time())
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let time = humantime::parse_rfc3339(text.trim()).ok()?;
+        Some(Self(time.duration_since(UNIX_EPOCH).ok()?.as_secs()))
+    }
+}
+
+impl fmt::Display for ChangeoverEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(self.0)).fmt(f)
+    }
+}
+
+fn unix_time() -> Duration {
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
+    since_1970.unwrap_or_default()
+}
+
+/// Reads the value of `--keep-old` as seconds.
+pub fn parse_changeover(text: &str) -> Result<u32, String> {
+    let length = humantime::parse_duration(text).ok();
+    let seconds = length.and_then(|it| u32::try_from(it.as_millis().div_ceil(1000)).ok());
+    seconds.ok_or_else(|| "expected a duration with a unit, such as 7d or 12h, or 0s".to_owned())
+}
