@@ -28,6 +28,7 @@ use corqtt_metrics::sys_topics::{Mosquitto, System};
 use corqtt_platform::logging::LogHandle;
 use corqtt_platform::notify::Notifier;
 use corqtt_port::mailbox::Sender;
+use corqtt_settings::agreement::Agreement;
 use corqtt_settings::{AuthWay, HttpSettings, Settings, take_reloaded};
 use corqtt_shards::{Clients, Listener, Place, Probe, listen_alone, open_each};
 use corqtt_store::{PersistentCounters, Snapshots, StoreMetrics};
@@ -41,7 +42,7 @@ use crate::guard::Guard;
 use crate::http::api::local::totals;
 use crate::http::api::{REQUESTS, comparison, peers, traces};
 use crate::http::{Access, LocalCallers, Login, LoginTask, Maxima, NodeSources, Sources, problems};
-use crate::http::{Agreement, ApiState, Files};
+use crate::http::{ApiState, Files};
 
 /// How long shutdown waits for the thread. After that, the process exits without it.
 const END_MAX: Duration = Duration::from_secs(2);

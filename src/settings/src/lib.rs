@@ -11,6 +11,7 @@
 //! `table` declares each setting. The blocks of [`Settings`] are views of that table, in which a field names its key.
 //! The shards define their own block, [`MqttSettings`], so there the row names its field.
 
+pub mod agreement;
 pub mod args;
 mod auth_mode;
 pub mod bridges;

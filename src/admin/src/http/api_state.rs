@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use corqtt_events as events;
+use corqtt_settings::agreement::Agreement;
 use corqtt_settings::{Settings, StorageWay};
 use corqtt_shards::delayed::DelayedUsage;
 use corqtt_shards::hooks::HookMonitor;
@@ -16,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
 use utoipa::ToSchema;
 
-use super::agreement::Agreement;
 use super::files::Files;
 use super::peer_facts::PeerFacts;
 use super::rebalancer::Rebalancer;

@@ -6,7 +6,6 @@
 //! ```
 
 mod access;
-mod agreement;
 pub(crate) mod api;
 mod api_state;
 mod auth_users;
@@ -55,7 +54,6 @@ use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use access::{Access, LocalCallers};
-pub use agreement::Agreement;
 pub use api_state::{ApiState, ListenerInfo};
 pub(crate) use backup_source::BackupSource;
 pub use corqtt_login::command::{first_admin_file, main as dashboard_command};

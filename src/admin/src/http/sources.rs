@@ -15,11 +15,11 @@ use corqtt_metrics::history::History;
 use corqtt_metrics::maxima::Maxima;
 use corqtt_metrics::shard_probes::ShardProbes;
 use corqtt_metrics::shard_queries::{Phase, ShardQueries};
+use corqtt_settings::agreement::Profile;
 use corqtt_store::StoreMetrics;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::agreement::Profile;
 use super::api_state::ApiState;
 use super::backup_source::BackupSource;
 use super::error::Failure;
@@ -133,9 +133,14 @@ impl Sources {
     /// What must be the same on all nodes, as this one has it now.
     pub(super) fn profile(&self) -> Profile {
         let settings = self.settings.borrow();
-        self.api
-            .agreement
-            .profile(self.auth_admin.as_deref(), &settings)
+        self.api.agreement.profile(
+            |to| {
+                self.auth_admin
+                    .iter()
+                    .for_each(|auth| auth.add_compared(to))
+            },
+            &settings,
+        )
     }
 
     /// The cluster, or the 404 that a single node answers on a cluster route.

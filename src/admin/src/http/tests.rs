@@ -9,6 +9,7 @@ use axum::http::HeaderMap;
 use corqtt_metrics::doubles::Rig;
 use corqtt_metrics::shard_probes::ShardProbes;
 use corqtt_metrics::shard_queries::Phase;
+use corqtt_settings::agreement::Agreement;
 use corqtt_settings::{Address, Host, HttpSettings, LoginSettings};
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 
 use anyhow::Context;
-use corqtt_admin::http::{Agreement, ApiState, ListenerInfo, Maxima};
+use corqtt_admin::http::{ApiState, ListenerInfo, Maxima};
 use corqtt_admin::{self as admin, AdminThread, Http, Phase, StartupServer};
 use corqtt_auth::Authority;
 use corqtt_bridges::MqttBridges;
@@ -20,6 +20,7 @@ use corqtt_node::{distinct, owner, spare_cpu};
 use corqtt_platform::logging::LogHandle;
 use corqtt_platform::notify::Notifier;
 use corqtt_settings::ListenerSocket::{Quic, Tcp, Tls, Ws, Wss};
+use corqtt_settings::agreement::Agreement;
 use corqtt_settings::compared::Compared;
 use corqtt_settings::{Settings, StorageWay, side_file};
 use corqtt_shards::hooks::HookMonitor;

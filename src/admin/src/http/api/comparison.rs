@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use corqtt_cluster::NodeRow;
 use corqtt_port::kernel::wall_ms;
+use corqtt_settings::agreement::Profile;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::peers::members;
 use super::request::NodeRequest;
-use crate::http::agreement::Profile;
 use crate::http::peer_facts::PeerFact;
 use crate::http::sources::{Sources, own_name};
 

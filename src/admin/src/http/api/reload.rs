@@ -3,6 +3,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use corqtt_settings::agreement::other_secrets;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -10,7 +11,6 @@ use utoipa::{IntoParams, ToSchema};
 use super::comparison;
 use super::peers::NodeAnswer;
 use super::request::NodeRequest;
-use crate::http::agreement::other_secrets;
 use crate::http::extract::Params;
 use crate::http::files::Reloaded;
 use crate::http::sources::Shared;

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corqtt_auth::{MissingRole, OldFile};
+use corqtt_settings::agreement::{Difference, Kind};
 
 use super::peers::Peers;
 use super::report::{LOSS_SHOWN, Part, Report};
 use super::selectors::Selectors;
-use crate::http::agreement::{Difference, Kind};
 use crate::http::files::{FileCheck, Reloaded};
 use crate::http::sources::Sources;
 

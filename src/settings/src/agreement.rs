@@ -8,10 +8,11 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use corqtt_port::locks::lock;
-use corqtt_settings::compared::{Compared, is_within};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use super::compared::{Compared, is_within};
 
 const DIGEST_BYTES: usize = 12;
 /// The key under which the cluster secrets in force are compared.
@@ -19,7 +20,7 @@ const SECRETS: &str = "cluster.secret-file";
 
 /// One node's side of the comparison.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Profile {
+pub struct Profile {
     /// Releases have different keys and defaults, so only nodes of one release compare.
     release: String,
     digests: BTreeMap<String, String>,
@@ -32,13 +33,13 @@ fn digest_of(bytes: &[u8]) -> String {
 }
 
 impl Profile {
-    pub(super) fn digest(&self) -> String {
+    pub fn digest(&self) -> String {
         digest_of(&serde_json::to_vec(self).expect("its keys are strings"))
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub enum Kind {
     Lacks,
     Alone,
     Differs,
@@ -46,11 +47,11 @@ pub(super) enum Kind {
 
 /// A key in which this node is outnumbered, or tied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Difference {
-    pub(super) key: String,
-    pub(super) kind: Kind,
+pub struct Difference {
+    pub key: String,
+    pub kind: Kind,
     /// The largest group of nodes that agree on another value.
-    pub(super) others: Vec<String>,
+    pub others: Vec<String>,
 }
 
 #[derive(Default)]
@@ -86,10 +87,10 @@ impl Agreement {
         state.own.insert(SECRETS.to_owned(), &secrets.join("\n"));
     }
 
-    /// `settings` are those in force.
-    pub(super) fn profile(&self, auth: Option<&corqtt_auth::Admin>, settings: &Value) -> Profile {
+    /// `settings` are those in force, and `add_files` adds what the files of the auth sources have.
+    pub fn profile(&self, add_files: impl FnOnce(&mut Compared), settings: &Value) -> Profile {
         let mut own = lock(&self.0).own.clone();
-        auth.inspect(|auth| auth.add_compared(&mut own));
+        add_files(&mut own);
         let digests = own
             .iter()
             .map(|(key, value)| (key.to_owned(), digest_of(value.expose().as_bytes())));
@@ -125,7 +126,7 @@ impl Agreement {
         (peers.len() + 1 >= needed).then(|| names.map(str::to_owned).collect())
     }
 
-    pub(super) fn set_peers(&self, own: &Profile, peers: BTreeMap<String, Profile>) {
+    pub fn set_peers(&self, own: &Profile, peers: BTreeMap<String, Profile>) {
         let mut state = lock(&self.0);
         state.may_differ = peers
             .values()
@@ -136,7 +137,7 @@ impl Agreement {
     }
 
     /// Each with the time for which no node has changed that key, started or stopped.
-    pub(super) fn differences(&self, own: &Profile) -> Vec<(Difference, Duration)> {
+    pub fn differences(&self, own: &Profile) -> Vec<(Difference, Duration)> {
         let State {
             peers, unchanged, ..
         } = &mut *lock(&self.0);
@@ -166,7 +167,7 @@ impl std::fmt::Debug for Agreement {
 }
 
 /// If the cluster secrets of `node` are outnumbered or tied: the nodes that agree on others.
-pub(super) fn other_secrets(node: &str, all: &BTreeMap<String, Profile>) -> Option<Vec<String>> {
+pub fn other_secrets(node: &str, all: &BTreeMap<String, Profile>) -> Option<Vec<String>> {
     let mut peers = all.clone();
     let own = peers.remove(node)?;
     let mut differences = compare(&own, &peers).into_iter();
