@@ -234,7 +234,7 @@ pub fn new_password() -> String {
 pub fn write_passwords(users: &[(String, String)]) -> Vec<u8> {
     let mut writer = csv::Writer::from_writer(Vec::new());
     let users = users.iter().map(|(name, password)| (&**name, &**password));
-    for (name, password) in [("username", "password")].into_iter().chain(users) {
+    for (name, password) in [("username", "random_password")].into_iter().chain(users) {
         let name = spreadsheet::quoted_if(spreadsheet::would_change(name), name);
         let written = writer.write_record([&*name, password]);
         written.expect("a vector takes all");

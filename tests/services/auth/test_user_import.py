@@ -59,7 +59,7 @@ def test_each_kind_of_password_logs_in(site, tmp_path):
     done = site.ctl.run("users", "import", file, "--generate", out := tmp_path / "out.csv", "--role=reader")
     assert done.stdout == f"added 5 user(s); {out} has 1 new password(s)\n"
     header, made = csv.reader(out.read_text().splitlines())
-    assert (header, made[0], out.stat().st_mode & 0o777) == (["username", "password"], "made", 0o600)
+    assert (header, made[0], out.stat().st_mode & 0o777) == (["username", "random_password"], "made", 0o600)
     assert [site.login(user) for user in [('a,"b": #c', "p,w"), made, ("barred", RANDOM)]] == [ACCEPTED, ACCEPTED, BAD_LOGIN]
     assert may_publish(site.connect(("ruled", PASSWORD)), "office")
     assert site.api.get(USERS, tenant="acme") == [{"username": "007", "allow": True, "tenant": "acme", "roles": ["pump", "reader"]}]
@@ -80,7 +80,7 @@ def test_a_wrong_row_adds_nobody_and_is_named(site, tmp_path):
         (f"b,{BCRYPT},,,,", "is a hash; name that column password_hash"),
         (f"b,,{BCRYPT},,,", "is a hash; name that column password_hash"),
         (f"b,pbkdf2_sha256$600000$hunter${RANDOM},,,,", "is a hash"),
-        (f"b,{'0a' * 32},,,,", "looks like a hash; name that column password_hash"),
+        *((f"b,{'0A' * size},,,,", "looks like a hash; name that column password_hash") for size in (16, 20, 32, 64)),
         ("b,1.23456789012346E+019,,,,", "its password is a number that a spreadsheet has rounded"),
         ('b,,"1,23456789012346000000e+031",,,', "its random_password is a number that a spreadsheet has rounded"),
         ('b,"hunter\n2",,,,', "has a line break"),
@@ -141,6 +141,13 @@ def test_a_hash_does_not_become_the_password_in_a_file_of_comqtt(tenant_site, ki
     site = tenant_site(Settings("file", {"password-hash": kind}))
     assert "password_hash" in site.api.request("POST", IMPORT, f"username,{column}\nb,{value}".encode()).expect(400)["detail"]
     assert site.login(("b", value)) == BAD_LOGIN
+
+
+def test_generated_passwords_of_an_earlier_release_are_imported_under_the_advised_heading(site):
+    rows = f"\npump,{'0a' * 16}\n"
+    assert "or random_password" in site.api.request("POST", IMPORT, f"username,password{rows}".encode()).expect(400)["detail"]
+    site.api.post(IMPORT, f"username,random_password{rows}".encode())
+    assert site.login(("pump", "0a" * 16)) == ACCEPTED
 
 
 def test_an_export_of_emqx_is_read(site):

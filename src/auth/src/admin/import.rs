@@ -273,10 +273,6 @@ fn stored_form(scheme: &Scheme, password: &Password) -> Result<String, String> {
         (Password::Hash(_), _) => {
             Err("its password_hash does not fit password-hash of the users file")
         }
-        // only here is an MD5 digest more likely than a generated password
-        (Password::Chosen(text), Scheme::Md5) if scheme.has_form(text) => Err(
-            "its password looks like a hash; name that column password_hash, or random_password if it has random secrets",
-        ),
         (Password::Chosen(text), _) => Ok(NewPassword::Chosen(text.clone())),
         (Password::Random(text), _) => Ok(NewPassword::Generated(text.clone())),
     };

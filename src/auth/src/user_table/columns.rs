@@ -31,8 +31,8 @@ const HASH_PREFIXES: &str = "$1$ $2a$ $2b$ $2x$ $2y$ $5$ $6$ $7$ $y$ $p$ $apr1$ 
     {sha {ssha {md5} {crypt} {bcrypt} {argon2} {pbkdf2 {scrypt}";
 /// `{MD5}` with its digest in Base64.
 const HASH_BYTES_MIN: usize = 29;
-/// Of SHA-1, SHA-256 and SHA-512 in hex. An MD5 digest cannot be told from a generated password.
-const DIGEST_LENGTHS: [usize; 3] = [40, 64, 128];
+/// Of MD5, SHA-1, SHA-256 and SHA-512 in hex.
+const DIGEST_LENGTHS: [usize; 4] = [32, 40, 64, 128];
 
 /// The separator with which the first line names the users' column.
 pub(super) fn delimiter(heading: &str) -> u8 {
@@ -212,7 +212,7 @@ fn password(chosen: &str, random: &str, hash: &str) -> Result<Option<Password>, 
             Err("its password is a hash; name that column password_hash")
         }
         (text, "", "") if is_digest(text) => Err(
-            "its password looks like a hash; name that column password_hash, or random_password if it has random secrets",
+            "its password looks like a hash; name that column password_hash, or random_password if it has random secrets, such as those of --generate",
         ),
         (trimmed, "", "") if trimmed != chosen => Err(
             "its password begins or ends with a space; remove the space, or add this user with users add",
