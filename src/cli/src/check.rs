@@ -303,21 +303,30 @@ fn local_callers_note(settings: &Settings) -> Option<String> {
         };
         is_local && listener.auth.unwrap_or(settings.auth.way) == AuthWay::Anonymous
     };
-    settings.http.as_ref()?;
-    let text = match (
-        settings.login.requires_login,
-        settings.listeners.iter().all(is_open),
-    ) {
-        (Some(true), _) | (Some(false), true) => return None,
-        (_, false) => {
-            "every change over HTTP needs a login, also to drain or remove a node from this machine; give scripts a token (corqtt dashboard token)"
-        }
-        (None, true) => {
-            "HTTP callers on this machine need a login for messages, clients and changes, except corqtt ctl as the broker's user; \
-             give scripts a token (corqtt dashboard token), or write dashboard.require-login: false to trust every local program and proxy"
-        }
+    let login = &settings.login;
+    if settings.http.is_none() || login.requires_login {
+        return None;
+    }
+    let (file, naming) = match &login.tokens_file {
+        Some(file) => (file.display().to_string(), ""),
+        None => ("FILE".to_owned(), "set dashboard.tokens-file to FILE, "),
     };
-    Some(text.to_owned())
+    let token = format!(
+        "give each script a token: run `corqtt dashboard token {file} NAME --role=admin` as the broker's user, {naming}\
+         and let the script send the header Authorization: Bearer TOKEN"
+    );
+    if !settings.listeners.iter().all(is_open) {
+        return login.tokens_file.is_none().then(|| {
+            format!("every change over HTTP needs a login, also to drain or remove a node from this machine; {token}")
+        });
+    }
+    let has_chosen = login.trusts_loopback || settings.names("dashboard.trust-loopback");
+    (!has_chosen).then(|| {
+        format!(
+            "HTTP callers on this machine need a login for messages, clients and changes, except corqtt ctl as the broker's user; \
+             write dashboard.require-login: false to trust every local program and proxy, or {token}"
+        )
+    })
 }
 
 /// Names the Unix sockets whose mode is not written.
@@ -327,8 +336,8 @@ fn socket_notes(settings: &Settings) -> Vec<String> {
             return None;
         };
         Some(format!(
-            "only the broker's user and group may connect to {}; add other clients' users to that group, or give the socket \
-             mode: \"0666\" in mqtt.listeners to admit every local user; that list replaces the default listeners, so name those there too",
+            "only the broker's user and group may connect to {}; add other clients' users to that group, or, once this release \
+             is installed, give the socket mode: \"0666\" in mqtt.listeners to admit every local user; that list replaces the default listeners, so name those there too",
             path.display()
         ))
     });

@@ -64,7 +64,7 @@ fn keys_below(settings: &Settings, values: &Values, prefix: &str) -> Map<String,
         let Some((list, _)) = key.split_once("[].") else {
             let value = match (values.named(path), row.default) {
                 (Some(_), _) | (None, Preset::Is(_)) => of_row(values, row),
-                (None, _) => identity(settings, path).unwrap_or_default(),
+                (None, _) => derived(settings, path).unwrap_or_default(),
             };
             // a settings file with an empty tenant is refused
             if !(value.is_null() && key == "tenant") {
@@ -138,8 +138,8 @@ fn of_row(values: &Values, row: &Row) -> Json {
     }
 }
 
-/// The derived values that are shown all the same: those by which the other nodes know this one.
-fn identity(settings: &Settings, key: &str) -> Option<Json> {
+/// The derived values that are shown all the same: those by which the other nodes know this one, and who needs a login.
+fn derived(settings: &Settings, key: &str) -> Option<Json> {
     let cluster = settings.cluster.as_ref();
     Some(match key {
         // a single broker's document has no `cluster.node-name` that the path could follow
@@ -151,6 +151,9 @@ fn identity(settings: &Settings, key: &str) -> Option<Json> {
         "cluster.advertise-port" => json!(cluster?.advertise_port),
         "cluster.peer-port" => json!(cluster?.peer_port),
         "cluster.raft-dir" => json!(settings.raft_dir.display().to_string()),
+        // a copy with the first as false would trust loopback without the second
+        "dashboard.require-login" => json!(settings.login.requires_login),
+        "dashboard.trust-loopback" => json!(settings.login.trusts_loopback),
         _ => return None,
     })
 }

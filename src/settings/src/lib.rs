@@ -328,8 +328,10 @@ view! {
         pub tokens_file: Option<PathBuf> = "dashboard.tokens-file",
         /// Without users, an admin with a random password is created.
         pub creates_first_admin: bool = "dashboard-enable",
-        /// Whether callers on loopback need a login for every route, or are trusted. `None`: neither is written.
-        pub requires_login: Option<bool> = "dashboard.require-login",
+        /// Callers on loopback need a login for every route.
+        pub requires_login: bool,
+        /// Unless `requires_login`, callers on loopback need no local token.
+        pub trusts_loopback: bool,
         pub has_public_metrics: bool = "dashboard.public-metrics",
         pub allowed_origins: Vec<String> = "dashboard.allowed-origins",
         /// The certificate for HTTPS. `None`: plain HTTP.

@@ -540,8 +540,9 @@ pub(super) const ROWS: &[Row] = &[
         "JSON file with the users; if not named, config/dashboard-users.json if it exists, else one below storage-path"),
     key("dashboard.tokens-file", Kind::Path, Preset::None, "file with lasting tokens, as lines NAME:ROLE:SHA-256-HEX"),
     key("dashboard.require-login", Kind::Bool, Derived("loopback may read the metrics, statistics, settings and nodes"),
-        "true: callers on loopback always need a login; false: they may use most routes while MQTT is anonymous and on loopback; \
-         the Debian package may override it, see docs/install.md"),
+        "whether callers on loopback always need a login; the Debian package may override it, see docs/install.md"),
+    key("dashboard.trust-loopback", Kind::Bool, Derived("true if require-login is written as false"),
+        "whether callers on loopback may use most routes without a login, while MQTT is anonymous and on loopback"),
     key("dashboard.public-metrics", Kind::Bool, Is("false"), "whether /metrics needs no login"),
     key("dashboard.allowed-origins", Kind::Texts, Preset::None, "Origins of web pages that may call the HTTP API (CORS)"),
     key("dashboard.tls.server-cert", Kind::Path, Preset::None, "PEM file with the certificate chain; makes the interface HTTPS"),

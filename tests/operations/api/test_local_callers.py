@@ -3,6 +3,7 @@
 
 import contextlib
 import http.server
+import json
 import re
 import socket
 import stat
@@ -147,7 +148,8 @@ def test_localhost_means_the_address_of_the_token(spawn, tmp_path, own, family, 
 
 
 @pytest.mark.parametrize(
-    ("dashboard", "is_named"), [("{}", True), ("{require-login: false}", False), ("{require-login: true}", False)]
+    ("dashboard", "is_named"),
+    [("{}", True), ("{require-login: false}", False), ("{require-login: true}", False), ("{trust-loopback: false}", False)],
 )
 def test_the_check_says_what_to_write_for_local_scripts(tmp_path, dashboard, is_named):
     (tmp_path / "c.yml").write_text(f"dashboard: {dashboard}")
@@ -156,8 +158,13 @@ def test_the_check_says_what_to_write_for_local_scripts(tmp_path, dashboard, is_
     assert "write dashboard.require-login" not in check(tmp_path, "--conf=c.yml", "--http=off")[1]
 
 
-def test_a_copy_of_the_shown_settings_does_not_trust_loopback(spawn, tmp_path):
-    assert Api(spawn(**defaults(tmp_path))).get("/cluster/conf")["dashboard"]["require-login"] is None
+@pytest.mark.parametrize(("conf", "status"), [(None, 401), ("dashboard: {require-login: false}", 200)])
+def test_a_copy_of_the_shown_settings_gives_loopback_the_same(spawn, tmp_path, conf, status):
+    shown = Api(spawn(conf=conf, **defaults(tmp_path))).get(f"{MQTT}/config")
+    assert shown["dashboard"]["require-login"] is False
+    copy = Api(spawn(conf=json.dumps(shown), **defaults(tmp_path)))
+    assert copy.get(f"{MQTT}/config")["dashboard"] == shown["dashboard"]
+    copy.request("GET", RETAINED).expect(status)
 
 
 @pytest.mark.full

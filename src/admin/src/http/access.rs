@@ -57,10 +57,10 @@ impl LocalCallers {
     pub(crate) fn new(login: &LoginSettings, is_mqtt_open: bool, bound: &[SocketAddr]) -> Self {
         LocalToken::remove_stale(bound);
         match (login.requires_login, is_mqtt_open) {
-            (Some(true), _) => Self::NeedLogin,
-            (_, false) => Self::Observe,
-            (Some(false), true) => Self::Trusted,
-            (None, true) => match LocalToken::issue(bound) {
+            (true, _) => Self::NeedLogin,
+            (false, false) => Self::Observe,
+            (false, true) if login.trusts_loopback => Self::Trusted,
+            (false, true) => match LocalToken::issue(bound) {
                 Ok(token) => Self::WithToken(token),
                 Err(error) => {
                     log::info!(

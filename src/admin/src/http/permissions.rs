@@ -41,7 +41,7 @@ impl Need {
 pub(super) enum Kind {
     /// Always: the route only reads, and was released before there was a login.
     Released,
-    /// With the local token or `require-login: false`, while every MQTT listener is anonymous and on loopback.
+    /// With the local token or `trust-loopback`, while every MQTT listener is anonymous and on loopback.
     Api,
     /// Never.
     Account,

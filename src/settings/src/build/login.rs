@@ -20,8 +20,12 @@ impl Builder<'_> {
             }
         }
         let tls = values.path(CERTIFICATE).zip(values.path(KEY));
+        let requires_login: Option<bool> = values.get("dashboard.require-login");
+        let trusts_loopback: Option<bool> = values.get("dashboard.trust-loopback");
         LoginSettings {
             directory: data_folder.join("dashboard"),
+            requires_login: requires_login == Some(true),
+            trusts_loopback: trusts_loopback.unwrap_or_else(|| requires_login == Some(false)),
             tls: tls.map(|(server_cert, server_key)| TlsSettings {
                 server_cert,
                 server_key,
