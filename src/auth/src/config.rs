@@ -136,9 +136,12 @@ impl Config {
             return Vec::new();
         };
         let path = SourceFile::path(&settings.sources.sources[self.primary].1).display();
-        let mut notes = vec![format!(
+        let file = &self.sources[self.primary].1;
+        let has_common = (file.source.files()).is_some_and(|it| !it.common.rules().is_empty());
+        let has_definitions = has_common || file.roles().next().is_some();
+        let mut notes = Vec::from_iter(has_definitions.then(|| format!(
             "{path}: the cluster shares roles and the top-level acl as it does users, once no node runs 0.7.0 and all files agree in them; until then, edit them in every node's file; afterwards an edit at one member applies to all, and the file of a joining node changes neither"
-        )];
+        )));
         notes.extend(cluster.minority_start.then(|| format!(
             "{path}: in spite of minority-start, a node that is new or has lost its raft-dir admits nobody until it has the cluster's users; start it while a majority runs"
         )));
@@ -554,7 +557,7 @@ mod tests {
     fn only_a_cluster_is_told_what_it_shares() {
         let folder = tempfile::tempdir().expect("a folder");
         let [users, conf] = ["users.yml", "corqtt.yml"].map(|name| folder.path().join(name));
-        std::fs::write(&users, "users:\n").expect("written");
+        std::fs::write(&users, "acl: {a: read}\n").expect("written");
         let notes = |cluster: &str| {
             let auth = format!(
                 "{{way: 1, datasource: file, conf-path: {}}}",

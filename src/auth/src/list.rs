@@ -9,11 +9,12 @@ use std::sync::Arc;
 use corqtt_port::auth::Identity;
 use corqtt_settings::SettingsError;
 use corqtt_settings::side_file::{self, Block};
-use corqtt_topics::acl::Rules;
+use corqtt_topics::acl::{Rule, Rules};
 
 use super::file_rules::{Warnings, read_rules};
 use super::source::COMQTT_MATCHING;
-use selector::Selector;
+use selector::Change;
+pub(super) use selector::Selector;
 
 #[derive(Default)]
 pub(super) struct List {
@@ -31,11 +32,22 @@ pub(super) struct LoginEntry {
 }
 
 /// An entry of `acl`.
-struct RulesEntry {
-    clients: Selector,
+pub(super) struct RulesEntry {
+    pub(super) clients: Selector,
     /// `None`: it has no filters, and allows everything.
-    rules: Option<Arc<Rules>>,
-    line: usize,
+    pub(super) rules: Option<Arc<Rules>>,
+    pub(super) line: usize,
+}
+
+impl RulesEntry {
+    pub(super) fn rules(&self) -> &[Rule] {
+        self.rules.as_deref().map_or(&[], Rules::rules)
+    }
+
+    /// Whether nothing is asked after this entry: it has no filters, or the filter `#`.
+    pub(super) fn is_final(&self) -> bool {
+        self.rules.is_none() || self.rules().iter().any(|rule| rule.filter() == "#")
+    }
 }
 
 /// The entries of `acl` that apply to one client.
@@ -98,7 +110,7 @@ impl List {
     }
 
     /// Each value that matches other clients than in 0.7.0, with the line of its entry.
-    pub(super) fn changed_selectors(&self) -> impl Iterator<Item = (usize, &String)> {
+    pub(super) fn changed_selectors(&self) -> impl Iterator<Item = (usize, &Change)> {
         let logins = self.logins.iter().map(|entry| (entry.line, &entry.clients));
         let all = logins.chain(self.rules.iter().map(|entry| (entry.line, &entry.clients)));
         all.flat_map(|(line, clients)| clients.changed.iter().map(move |value| (line, value)))
@@ -110,6 +122,10 @@ impl List {
 
     pub(super) const fn has_rules(&self) -> bool {
         !self.rules.is_empty()
+    }
+
+    pub(super) fn rule_entries(&self) -> &[RulesEntry] {
+        &self.rules
     }
 
     /// The line and the rules of each entry that has some.
@@ -149,9 +165,8 @@ impl List {
                 None if layers.is_empty() => return Layers::AllowAll,
                 None => Arc::new(Rules::allow_all()),
             };
-            let matches_all = rules.rules().iter().any(|rule| rule.filter() == "#");
             layers.push(rules);
-            if matches_all {
+            if entry.is_final() {
                 return Layers::Complete(layers);
             }
         }

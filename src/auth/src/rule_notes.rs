@@ -1,17 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What `--check` says about rules that are valid, but may decide otherwise than their author expects.
 
+mod dollar_topics;
+
 use std::collections::HashSet;
-use std::fmt::Display;
 
 use corqtt_settings::Settings;
 use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
 
 use crate::config::{Config, SourceFile, SourceUsage};
-use crate::file_rules::{WARNINGS_MAX, first_of};
+use crate::file_rules::WARNINGS_MAX;
+use crate::list::List;
 use crate::source::{COMQTT_MATCHING, Users, further_gains};
+use dollar_topics::DollarTopics;
 
-const DOLLAR_ADVICE: &str = "a rule that begins with # or + no longer grants topics that begin with $; before you upgrade, add a rule for those that a client uses, in the same user, role or list entry as the wildcard and in every node's file, or the client loses them and their queued messages: \"$SYS/#\": read for statistics, presence events and bridges' states, \"$sparkplug/#\": read for birth certificates, \"$SYS/broker/connection/%c/state\": readwrite for another broker's bridge; this note stays as long as the wildcard does";
+const DELAYED_PREFIX: &str = "$delayed/";
 const PREFIX_ADVICE: &str = "prefix-match is not written, so a rule also forbids below its topic what it does not allow: \"a/cmd\": read refuses a publish to a/cmd/ack in spite of \"a/#\": write; write prefix-match: false for plain topic filters, or true for comqtt's prefixes";
 
 impl Config {
@@ -19,13 +22,14 @@ impl Config {
     #[must_use]
     pub fn notes(&self, settings: &Settings) -> Vec<String> {
         let (mut all, mut has_unchecked_ids) = (Vec::new(), false);
+        let dollar_topics = DollarTopics::new(settings, &self.list);
         let sources = self.sources.iter().zip(&settings.sources.sources);
         for (index, ((_, file), (_, of_source))) in sources.enumerate() {
             if !file.judges_rules() {
                 continue;
             }
             let Some(path) = &of_source.source_file else {
-                all.extend(unseen_rules(file));
+                all.extend(unseen_rules(file, &dollar_topics));
                 continue;
             };
             let mut notes = overruled_grants(&file.rule_sets());
@@ -33,9 +37,10 @@ impl Config {
             notes.extend(file.source.files().into_iter().flat_map(replaced_grants));
             notes.truncate(WARNINGS_MAX);
             notes.extend(file.source.files().into_iter().flat_map(further_gains));
-            notes.extend(leading_wildcards(file));
-            notes.extend(unseen_rules(file));
             let usage = SourceUsage::new(settings, index);
+            let has_strangers = self.list.has_white_entry() || usage.admits_strangers(file);
+            notes.extend(dollar_topics.of_source(file, has_strangers));
+            notes.extend(unseen_rules(file, &dollar_topics));
             if usage.has_unchecked_ids(file) {
                 notes.extend(trusted_ids(&file.rule_sets_with_chosen_ids()));
                 has_unchecked_ids = true;
@@ -54,16 +59,15 @@ impl Config {
         let of_list = Vec::from_iter(self.list.rule_sets().map(of_list));
         all.extend(overruled_grants(&of_list));
         all.extend(delayed_rules(&of_list));
-        let wildcards =
-            (of_list.iter()).filter_map(|(owner, rules)| wildcard_grant(owner, rules, &[]));
-        all.extend(dollar_note(&Vec::from_iter(wildcards)));
+        if self.sources.iter().any(|(_, file)| file.judges_rules()) {
+            all.extend(dollar_topics.of_list(&self.list));
+        }
+        all.extend(hidden_entries(&self.list));
         if has_unchecked_ids {
             all.extend(trusted_ids(&of_list));
         }
         all.extend(self.cluster_notes(settings));
-        all.extend(self.list.changed_selectors().map(|(line, value)| {
-            format!("in line {line} of the black and white list, {value} now matches as written, while 0.7.0 ignored the text behind a *, and matched no leading *, range or address without a port; make sure that it names the clients that you mean, above all if it admits them")
-        }));
+        all.extend(changed_selectors(&self.list));
         all
     }
 }
@@ -118,54 +122,37 @@ impl SourceFile {
     }
 }
 
-/// Names the grants in the source's files that begin with a wildcard. The users come last, since they may be many.
-fn leading_wildcards(file: &SourceFile) -> Option<String> {
-    let users = file.source.files();
-    let common = users.map_or(&[][..], |users| users.common.rules());
-    let anonymous = file.anonymous_rules.as_deref();
-    let mut found = Vec::new();
-    found.extend(users.and_then(|users| wildcard_grant("all users", &users.common, &[])));
-    found.extend(anonymous.and_then(|rules| wildcard_grant("anonymous clients", rules, &[])));
-    for (name, role) in file.roles() {
-        found.extend(wildcard_grant(
-            format_args!("the role {name}"),
-            &role.rules,
-            &[],
-        ));
-    }
-    for (name, rules) in users.into_iter().flat_map(Users::rules_by_user) {
-        found.extend(wildcard_grant(
-            format_args!("the user {name}"),
-            rules,
-            common,
-        ));
-    }
-    dollar_note(&found)
+/// Names each entry of the list that no client reaches.
+fn hidden_entries(list: &List) -> Vec<String> {
+    let entries = list.rule_entries();
+    let notes = entries.iter().enumerate().filter_map(|(index, entry)| {
+        let mut earlier = entries[..index].iter();
+        let hiding = earlier.find(|it| it.clients.covers(&entry.clients) && it.is_final())?;
+        Some(format!(
+            "line {} of the black and white list has no effect, because line {} decides every topic for its clients; remove it, or move it above that line",
+            entry.line, hiding.line
+        ))
+    });
+    notes.take(WARNINGS_MAX).collect()
 }
 
-fn dollar_note(grants: &[String]) -> Option<String> {
-    (!grants.is_empty()).then(|| format!("{}: {DOLLAR_ADVICE}", first_of(grants)))
-}
-
-/// Names the first grant that begins with a wildcard, and is not among the `named` ones.
-fn wildcard_grant(owner: impl Display, rules: &Rules, named: &[Rule]) -> Option<String> {
-    let rule = rules.rules().iter().find(|rule| {
-        rule.withholds_dollar_topics(rules.matching())
-            && rule.permission() != Permission::Deny
-            && !rule.is_malformed()
-            && !named.contains(rule)
-    })?;
-    Some(format!("the rule {:?} for {owner}", rule.filter()))
+/// Names each value in the list that matches other clients than in 0.7.0.
+fn changed_selectors(list: &List) -> impl Iterator<Item = String> {
+    list.changed_selectors().map(|(line, change)| {
+        let (key, value) = (change.key, &change.value);
+        let advice = match &change.former {
+            Some(former) => format!("meant {former:?}; write that if clients rely on it"),
+            None => "matched no client; remove the entry unless it is to apply".to_owned(),
+        };
+        format!("in line {line} of the black and white list, {key} {value:?} now matches as written, while in 0.7.0 it {advice}")
+    })
 }
 
 /// What may apply to the rules of a server, a token or a hook.
-fn unseen_rules(file: &SourceFile) -> Vec<String> {
+fn unseen_rules(file: &SourceFile, dollar_topics: &DollarTopics<'_>) -> Vec<String> {
     let (mut notes, matching) = (Vec::new(), file.source.matching());
     if matching.is_some_and(|matching| matching != Matching::LongestPrefix) {
-        let place = file.source.place();
-        notes.push(format!(
-            "look through the rules from {place}, which this check cannot see: {DOLLAR_ADVICE}"
-        ));
+        notes.push(dollar_topics.of_unseen_rules(&file.source.place()));
     }
     if matching == Some(COMQTT_MATCHING) {
         notes.push(PREFIX_ADVICE.to_owned());
@@ -183,7 +170,7 @@ fn trusted_ids(sets: &[(String, &Rules)]) -> Vec<String> {
 }
 
 fn delayed_rules(sets: &[(String, &Rules)]) -> Vec<String> {
-    let is_delayed = |rule: &Rule| rule.filter().starts_with("$delayed/");
+    let is_delayed = |rule: &Rule| rule.filter().starts_with(DELAYED_PREFIX);
     let problem =
         "has no effect, because rules judge $delayed/SECONDS/TOPIC as TOPIC; write it for TOPIC";
     name_rules(sets, is_delayed, problem)

@@ -21,11 +21,11 @@ NO_DOLLAR = "no longer grants topics that begin with $"
 def check(tmp_path):
     """Runs `--check` with a source's file of this text; returns the exit status and the report."""
 
-    def run(kind, text, *flags, auth=None, listeners=None):
+    def run(kind, text, *flags, auth=None, listeners=None, more=None):
         (tmp_path / "source.yml").write_text(text)
         auth = {"way": 1, "datasource": kind, "conf-path": "source.yml", **(auth or {})}
         mqtt = {"mqtt": {"listeners": listeners}} if listeners else {}
-        (tmp_path / "corqtt.yml").write_text(yaml.safe_dump({"auth": auth, **mqtt}))
+        (tmp_path / "corqtt.yml").write_text(yaml.safe_dump({"auth": auth, **mqtt, **(more or {})}))
         command = [binary(), "--conf=corqtt.yml", "--check", *flags]
         done = subprocess.run(command, check=False, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
         return done.returncode, done.stdout
@@ -133,31 +133,95 @@ def test_the_check_names_every_user_who_gains_in_spite_of_a_common_grant(check):
     assert all(name in named for name in users) and not any(word in named for word in (*others, "$SYS"))
 
 
-def test_the_check_names_each_grant_that_begins_with_a_wildcard(check, tmp_path):
-    text = """
-allow-anonymous: true
-anonymous-acl: {'#': read}
-acl: {'#': read}
-roles: {viewer: {'+/state': read}, guard: {'+/key': deny, a: read}}
-users: {ann: {password: x, acl: {'+/#': write}}, bob: {password: x, acl: {b: write}}}"""
-    (tmp_path / "list.yml").write_text("acl:\n- {username: ops, filters: {'#': read}}\n- {filters: {'#': deny}}")
+def dollar_places(report):
+    """Where the report says that a rule for `$` topics must go."""
+    lines = re.findall(rf'for (.+), the rule "\S+" {re.escape(NO_DOLLAR)}', report)
+    return sorted(place.removesuffix(" of the black and white list") for line in lines for place in line.split(", "))
+
+
+ANN, OPS = "users: {ann: {password: x, acl: {'#': read}}}", "{username: ops, filters: {'#': read}}"
+VIEWER, SYS = "roles: {viewer: {'#': read}}\n", "'$SYS/#': read"
+
+
+@pytest.mark.parametrize(
+    ("text", "entries", "places"),
+    [
+        (ANN, [], ["the user ann"]),
+        ("users: {ann: {password: x, acl: {'+/state': write}}, bob: {password: x, acl: {'+/key': deny}}}", [], ["the user ann"]),
+        (f"users: {{ann: {{password: x, acl: {{'#': read, {SYS}}}}}}}", [], []),
+        (f"{ANN}\nacl: {{{SYS}}}", [], []),
+        (f"{ANN}\nacl: {{'$SYS/#': deny}}", [], []),
+        # neither of these says who gets the rest of $SYS
+        (f"{ANN}\nacl: {{'$SYS/broker/clients/#': deny, '$share/g/#': read, '$tenants/#': read}}", [], ["the user ann"]),
+        ("acl: {'#': read}\nusers: {bob: {password: x, acl: {b: write}}}", [], ["the top-level acl"]),
+        (f"acl: {{'#': read}}\nusers: {{bob: {{password: x, acl: {{{SYS}}}}}}}", [], []),
+        ("allow-anonymous: true\nanonymous-acl: {'#': read}", [], ["the rules of anonymous clients"]),
+        (f"allow-anonymous: true\nanonymous-acl: {{'#': read, {SYS}}}", [], []),
+        (VIEWER + "users: {bob: {password: x, roles: [viewer]}}", [], ["the role viewer"]),
+        (VIEWER + f"users: {{bob: {{password: x, roles: [viewer], acl: {{{SYS}}}}}}}", [], []),
+        (VIEWER + "users: {bob: {password: x}}", [], []),
+        # a role's deny takes nothing from the user's own rules
+        ("roles: {r: {a: read, '$SYS/#': deny}}\nusers: {ann: {password: x, roles: [r], acl: {'#': read}}}", [], ["the user ann"]),
+        (ANN, ["{filters: {'$SYS/#': deny}}"], []),
+        (ANN, [f"{{username: 'a*', filters: {{{SYS}}}}}"], []),
+        (ANN, [f"{{username: ann, remote: 10.1.*, filters: {{{SYS}}}}}"], ["the user ann"]),
+        (ANN, ["{username: ann}"], []),
+        (ANN, ["{username: ann, filters: {'#': read}}"], ["line 2"]),
+        ("users: {}", [OPS, f"{{username: ops, filters: {{{SYS}}}}}"], ["line 2"]),
+        ("users: {}", [f"{{username: ops, filters: {{{SYS}}}}}", OPS], []),
+        ("users: {}", [f"{{username: ops, filters: {{'#': read, {SYS}}}}}", OPS], []),
+    ],
+)
+def test_the_check_names_a_leading_wildcard_while_its_clients_lose_dollar_topics(check, tmp_path, text, entries, places):
+    (tmp_path / "list.yml").write_text("acl:\n" + "".join(f"- {entry}\n" for entry in entries))
     status, report = check("file", text, auth={"blacklist-path": "list.yml"})
-    named = "\n".join(line for line in report.splitlines() if NO_DOLLAR in line)
-    assert status == 0 and re.findall(r'the rule "(\S+)" for ([\w ]+)', named) == [
-        ("#", "all users"),
-        ("#", "anonymous clients"),
-        ("+/state", "the role viewer"),
-        ("+/#", "the user ann"),
-        ("#", "line 2 of the black and white list"),
-    ], report
+    assert (status, dollar_places(report)) == (0, places), report
+
+
+def test_the_common_rules_count_for_clients_without_an_account(check, tmp_path):
+    (tmp_path / "list.yml").write_text("auth: [{username: kiosk, allow: true}]")
+    for auth, places in (({}, []), ({"blacklist-path": "list.yml"}, ["the top-level acl"])):
+        assert dollar_places(check("file", "acl: {'#': read}", auth=auth)[1]) == places
+
+
+def test_the_check_advises_only_what_the_wildcard_gave_and_minds_the_features_in_use(check):
+    def advised(rules, **more):
+        report = check("file", yaml.safe_dump({"users": {"ann": {"password": "x", "acl": rules}}}), more=more)[1]
+        return re.findall(r'"(\$\S+)": (\w+)', report)
+
+    assert advised({"#": "read"}) == [("$SYS/#", "read")]
+    assert advised({"#": "write"}) == [("$SYS/broker/connection/+/state", "write")]
+    assert advised({"+/broker/uptime": "read"}) == [("$SYS/broker/uptime", "read")]
+    statistics = {"#": "read", "$SYS/broker/#": "read"}
+    assert advised(statistics) == []
+    assert advised(statistics, events={"topics": True}) == [("$SYS/#", "read")]
+    assert advised(statistics | {"$SYS/brokers/#": "read"}, events={"topics": True}) == []
+    assert advised(statistics, mqtt={"options": {"sparkplug-aware": True}}) == [("$sparkplug/#", "read")]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_hidden"),
+    [
+        ("username: ops", "username: ops, client: a", True),
+        ("client: 'van-*'", "client: 'van-1*'", True),
+        ("remote: 10.0.0.0/8", "remote: '10.1.2.3:*'", True),
+        ("username: ops, client: a", "username: ops", False),
+        ("client: 'van-1*'", "client: 'van-*'", False),
+        ("remote: '10.1.2.3:*'", "remote: 10.0.0.0/8", False),
+    ],
+)
+def test_the_check_names_a_list_entry_that_an_earlier_one_hides(check, tmp_path, first, second, is_hidden):
+    (tmp_path / "list.yml").write_text(f"acl:\n- {{{first}, filters: {{'#': read}}}}\n- {{{second}, filters: {{{SYS}}}}}")
+    status, report = check("file", "users: {}", auth={"blacklist-path": "list.yml"})
+    assert (status, "line 3 of the black and white list has no effect, because line 2" in report) == (0, is_hidden), report
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        "acl: {'a/#': read, '#': deny}",
-        "acl: {'#': read}\nprefix-match: true",
-        "acl: {'#': read}\nacl-mode: anonymous",
+        "users: {ann: {password: x, acl: {'a/#': read, '#': deny}}}",
+        f"{ANN}\nprefix-match: true",
+        f"{ANN}\nacl-mode: anonymous",
         "mosquitto-passwords: passwd",
         "mosquitto-passwords: passwd\nmosquitto-acl: acl",
     ],
@@ -182,8 +246,8 @@ def test_the_check_names_each_source_whose_rules_it_cannot_see(check, tmp_path, 
 @pytest.mark.parametrize(
     ("text", "status", "said"),
     [
-        ("auth: [{remote: '127.*.9.9:*', allow: true}]", 0, 'remote "127.*.9.9:*" now matches as written'),
-        ("auth: [{client: '*-stolen'}]", 0, 'client "*-stolen" now matches as written'),
+        ("auth: [{remote: '127.*.9.9:*', allow: true}]", 0, 'now matches as written, while in 0.7.0 it meant "127.*"'),
+        ("auth: [{client: '*-stolen'}]", 0, '"*-stolen" now matches as written, while in 0.7.0 it matched no client'),
         ("auth: [{remote: 10.0.0.0/8}]", 0, 'remote "10.0.0.0/8" now matches as written'),
         ("acl: [{remote: 10.1.2.3}]", 0, 'remote "10.1.2.3" now matches as written'),
         ("auth: [{remote: '10.1.2.3:*', client: 'stolen-*'}]", 0, None),
@@ -217,6 +281,7 @@ def test_the_check_says_that_a_login_by_client_id_gets_nothing_from_its_user_nam
 def test_the_check_says_when_a_local_script_needs_a_login(check, way, address, says):
     _, report = check("file", "users: {}", auth={"way": way}, listeners=[{"address": address}])
     assert ("every change over HTTP needs a login" in report) == says, report
+    assert "--role=admin" in report and "dashboard.tokens-file" in report
 
 
 def test_a_role_that_only_denies_warns(check):

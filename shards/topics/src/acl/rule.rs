@@ -256,7 +256,8 @@ impl Rule {
     }
 
     /// False only if no topic matches both rules, whatever the client's names are.
-    pub(super) fn may_overlap(&self, other: &Self, covers_below: bool) -> bool {
+    #[must_use]
+    pub fn may_overlap(&self, other: &Self, covers_below: bool) -> bool {
         let varies = |level: &str| level == "+" || split_at_name(level).is_some();
         let (mut own, mut others) = (self.filter.split('/'), other.filter.split('/'));
         loop {
@@ -271,7 +272,8 @@ impl Rule {
 
     /// Whether `outer` matches every topic that this rule matches. Both must match some topic: then their levels without a
     /// wildcard are equal, and only the wildcards need to be compared.
-    pub(super) fn is_inside(&self, outer: &Self, covers_below: bool) -> bool {
+    #[must_use]
+    pub fn is_inside(&self, outer: &Self, covers_below: bool) -> bool {
         let mut own = self.filter.split('/');
         for level in outer.filter.split('/') {
             match own.next() {

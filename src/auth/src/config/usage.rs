@@ -23,6 +23,8 @@ pub(crate) struct SourceUsage {
     admits_certificates_without_tenant: bool,
     /// On all of those listeners, a certificate gives the user name.
     has_only_certificate_users: bool,
+    /// A certificate may give the user name.
+    has_certificate_users: bool,
 }
 
 impl SourceUsage {
@@ -55,6 +57,7 @@ impl SourceUsage {
                     .any(|listener| needs_certificate(listener) && needs_no_tenant(listener)),
             has_only_certificate_users: settings.auth.certificate_user != CertificateUser::Off
                 && asking().all(needs_certificate),
+            has_certificate_users: settings.auth.certificate_user != CertificateUser::Off,
         }
     }
 
@@ -74,6 +77,15 @@ impl SourceUsage {
     /// Whether some clients of the source choose their client ids freely, unless a role prevents that.
     pub(crate) fn has_unchecked_ids(&self, file: &SourceFile) -> bool {
         self.keys(file).any(|key| key != LoginKey::ClientId)
+    }
+
+    /// Whether a client may get the rules of a name that has no account in the source.
+    pub(crate) fn admits_strangers(&self, file: &SourceFile) -> bool {
+        let mut modes = self
+            .ways
+            .iter()
+            .map(|(way, _)| way.unwrap_or(file.auth_mode));
+        self.has_certificate_users || modes.any(|mode| mode != file.acl_mode)
     }
 
     /// Whether some clients of the source log in by client id, and so get nothing from `%u`.

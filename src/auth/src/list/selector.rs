@@ -11,12 +11,19 @@ use corqtt_shards::{Glob, Network};
 const REMOTE_FORMS: &str = "write an IP address, a range such as 10.0.0.0/8, a pattern such as 10.1.*.7 or [2001:db8:*]:*, or unix, and no host name";
 
 /// `None` matches any value.
-pub(super) struct Selector {
+pub(crate) struct Selector {
     client_id: Option<Pattern>,
     username: Option<Pattern>,
     remote: Option<Remote>,
-    /// The keys and values that 0.7.0 and comqtt read otherwise.
-    pub(super) changed: Vec<String>,
+    pub(super) changed: Vec<Change>,
+}
+
+/// A value that 0.7.0 and comqtt read otherwise.
+pub(crate) struct Change {
+    pub(crate) key: &'static str,
+    pub(crate) value: String,
+    /// The value that matches the clients which they matched. `None`: they matched none.
+    pub(crate) former: Option<String>,
 }
 
 impl Selector {
@@ -28,7 +35,8 @@ impl Selector {
         let mut changed = Vec::new();
         let mut name = |key, text: String| {
             if text.strip_suffix('*').unwrap_or(&text).contains('*') {
-                changed.push(format!("{key} {text:?}"));
+                let (value, former) = (text.clone(), up_to_star(&text));
+                changed.push(Change { key, value, former });
             }
             Pattern::new(&text)
         };
@@ -36,7 +44,12 @@ impl Selector {
         let username = username.map(|text| name("username", text));
         let address = |text: String| {
             if !is_as_in_comqtt(&text) {
-                changed.push(format!("remote {text:?}"));
+                let is_same = |it: &String| is_as_in_comqtt(it) && Remote::read(it).is_some();
+                changed.push(Change {
+                    key: "remote",
+                    value: text.clone(),
+                    former: up_to_star(&text).filter(is_same),
+                });
             }
             Remote::read(&text)
                 .ok_or_else(|| format!("remote {text:?} can match no client; {REMOTE_FORMS}"))
@@ -48,6 +61,32 @@ impl Selector {
             remote,
             changed,
         })
+    }
+
+    /// The clients with exactly these names, from any address.
+    pub(crate) fn of_names(client_id: Option<&str>, username: Option<&str>) -> Self {
+        Self {
+            client_id: client_id.map(Pattern::exact),
+            username: username.map(Pattern::exact),
+            remote: None,
+            changed: Vec::new(),
+        }
+    }
+
+    /// True only if this matches every client that `other` matches.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        fn covers<T>(own: Option<&T>, other: Option<&T>, test: fn(&T, &T) -> bool) -> bool {
+            own.is_none_or(|own| other.is_some_and(|other| test(own, other)))
+        }
+        covers(
+            self.username.as_ref(),
+            other.username.as_ref(),
+            Pattern::covers,
+        ) && covers(
+            self.client_id.as_ref(),
+            other.client_id.as_ref(),
+            Pattern::covers,
+        ) && covers(self.remote.as_ref(), other.remote.as_ref(), Remote::covers)
     }
 
     pub(super) fn matches(&self, client: &Identity) -> bool {
@@ -64,26 +103,48 @@ impl Selector {
 }
 
 /// A text in which each `*` stands for one or more characters, as the final one does in comqtt.
-enum Pattern {
-    Exact(String),
-    Glob(Glob),
+struct Pattern {
+    text: String,
+    /// `None`: only the text itself matches.
+    glob: Option<Glob>,
 }
 
 impl Pattern {
     fn new(text: &str) -> Self {
-        if !text.contains('*') {
-            return Self::Exact(text.to_owned());
+        let glob = || {
+            let escaped = text.replace('\\', r"\\").replace('?', r"\?");
+            Glob::parse(&escaped.replace('*', "?*")).expect("each escape is closed")
+        };
+        Self {
+            text: text.to_owned(),
+            glob: text.contains('*').then(glob),
         }
-        let escaped = text.replace('\\', r"\\").replace('?', r"\?");
-        Self::Glob(Glob::parse(&escaped.replace('*', "?*")).expect("each escape is closed"))
+    }
+
+    fn exact(text: &str) -> Self {
+        Self {
+            text: text.to_owned(),
+            glob: None,
+        }
     }
 
     fn matches(&self, value: &str) -> bool {
-        match self {
-            Self::Exact(text) => text == value,
-            Self::Glob(glob) => glob.matches(value).0,
+        match &self.glob {
+            None => self.text == value,
+            Some(glob) => glob.matches(value).0,
         }
     }
+
+    /// A `*` in the other's text can be matched only by a `*`, which then matches all that it stands for.
+    fn covers(&self, other: &Self) -> bool {
+        self.matches(&other.text)
+    }
+}
+
+/// comqtt ignores the text behind the first `*`, and takes a leading `*` for no wildcard.
+fn up_to_star(text: &str) -> Option<String> {
+    let (before, _) = text.split_once('*')?;
+    (!before.is_empty()).then(|| format!("{before}*"))
 }
 
 enum Remote {
@@ -101,7 +162,7 @@ impl Remote {
         }
         if let Ok(address) = text.parse::<SocketAddr>() {
             let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-            return Some(Self::Text(Pattern::Exact(address.to_string())));
+            return Some(Self::Text(Pattern::exact(&address.to_string())));
         }
         let (is_v6, host, port) = split_address(text)?;
         let range = Cidr::read(text).or_else(|| Cidr::read(host).filter(|_| port == "*"));
@@ -138,6 +199,16 @@ impl Remote {
                 (remote.parse()).is_ok_and(|it: SocketAddr| range.contains(it.ip()))
             }
             Self::Text(pattern) => pattern.matches(remote),
+        }
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (_, Self::Text(other)) => self.matches(&other.text),
+            (Self::Range(own), Self::Range(other)) => {
+                own.prefix_bits <= other.prefix_bits && own.contains(other.address)
+            }
+            (Self::Text(_), Self::Range(_)) => false,
         }
     }
 }
