@@ -34,6 +34,7 @@ mod last_users;
 mod list;
 mod loader;
 mod login_hook;
+mod login_notes;
 mod metrics;
 pub mod passwd;
 mod password;

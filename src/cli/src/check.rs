@@ -382,10 +382,12 @@ fn add_remarks(
     let of_http = local_callers_note(settings);
     let of_sockets = socket_notes(settings);
     let of_rules = auth.map(|auth| auth.notes(settings)).unwrap_or_default();
+    let of_logins = auth.map(|auth| auth.login_notes(settings));
     let of_store = memory_store_notes(settings, bridge.is_some());
     let notes: Vec<_> = notices
         .chain(&expiring)
         .chain(&of_rules)
+        .chain(of_logins.iter().flatten())
         .chain(&of_sockets)
         .chain(&of_http)
         .chain(&of_store)

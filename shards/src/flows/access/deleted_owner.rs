@@ -5,7 +5,7 @@
 use corqtt_codec::{Connect, ReasonCode, namespace};
 use corqtt_port::auth::{Identity, Verdict};
 
-use crate::flows::mqtt::accept::OTHER_USER;
+use crate::flows::mqtt::accept::{OTHER_USER, OTHER_USER_OR_SOURCE};
 use crate::mqtt::pending::{Admitted, Claiming, Pending, Replacing, connect_of};
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Denial, Why};
@@ -63,7 +63,12 @@ impl Shard {
         admitted: Admitted,
     ) {
         if !connect.clean_start || admitted.replacing != Replacing::NotAsked {
-            return self.refuse(slot, connect, ReasonCode::NOT_AUTHORIZED, OTHER_USER);
+            // the session may be on another node, so only the client's own source is known
+            let why = match namespace::split_user(admitted.owner(connect).username).0 {
+                Some(_) => OTHER_USER_OR_SOURCE,
+                None => OTHER_USER,
+            };
+            return self.refuse(slot, connect, ReasonCode::NOT_AUTHORIZED, why);
         }
         let client_id = admitted.client_id(connect);
         let owner = self.sessions.find(client_id).map(|at| self.owner(at));

@@ -38,6 +38,7 @@ const UNREAD_INPUT_WAIT_MS: u64 = 1000;
 /// This much unread input may have closed TCP's receive window, which begins at 64 KiB or less.
 const FULL_WINDOW_BYTES: u64 = 32 << 10;
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
+pub(crate) const OTHER_USER_OR_SOURCE: &str = "its client id belongs to another user, or to this user under another name of its auth source; the source of auth.datasource has the name default";
 const STORE_BEHIND: &str = "the store is far behind, and would have to keep its session";
 
 /// When the unread input of a client's old connection will be read.
