@@ -62,9 +62,12 @@ class Node:
 
 
 @contextlib.contextmanager
-def running(folder: Path, *arguments: str, env: Mapping[str, str] | None = None, prefix: Sequence[str] = ()) -> Iterator[Node]:
+def running(
+    folder: Path, *arguments: str, env: Mapping[str, str] | None = None, prefix: Sequence[str] = (), program: Path | None = None
+) -> Iterator[Node]:
+    """`program` is another binary than the one under test."""
     own = {"CORQTT_SHARDS": "1", "CORQTT_RUNTIME": "epoll", "XDG_CONFIG_HOME": str(folder / ".config")}
-    node = Node(folder, [*prefix, binary(), *arguments], {**own, **(env or {})})
+    node = Node(folder, [*prefix, program or binary(), *arguments], {**own, **(env or {})})
     try:
         yield node
     finally:
