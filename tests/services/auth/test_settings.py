@@ -284,6 +284,27 @@ def test_the_check_says_when_a_local_script_needs_a_login(check, way, address, s
     assert "--role=admin" in report and "dashboard.tokens-file" in report
 
 
+def test_the_check_tells_a_broker_that_has_run_what_a_withdrawn_login_now_leaves(check, tmp_path):
+    def named(**auth):
+        report = check("file", "users: {}", "--storage-way=fjall", "--storage-path=store", auth=auth)[1]
+        return [words in report for words in ("now drops its delayed messages", "is now published")]
+
+    assert named() == [False, False]
+    (tmp_path / "store").mkdir()
+    assert (named(), named(way=0)) == ([True, True], [False, False])
+
+
+@pytest.mark.parametrize(
+    ("roles", "switches", "is_named"),
+    [(["pump"], [False], True), ([], [True, False], True), ([], [False], False), (["pump"], [True], False)],
+)
+def test_the_check_names_reserved_ids_where_another_client_can_have_one(check, roles, switches, is_named):
+    users = {"roles": {"pump": {"username-as-client-id": True}}, "users": {"pump-1": {"password": "x", "roles": roles}}}
+    listeners = [listener("tcp") | {"username-as-client-id": switch} for switch in switches]
+    status, report = check("file", yaml.safe_dump(users), listeners=listeners)
+    assert (status, "now reserves the names" in report) == (0, is_named), report
+
+
 def test_a_role_that_only_denies_warns(check):
     status, report = check("jwt", f"{TOKENS}roles-claim: roles\nroles:\n  barred: {{'#': deny}}")
     assert status == 0 and "source.yml:5: the role barred has only deny rules" in report

@@ -79,6 +79,11 @@ impl SourceUsage {
         self.keys(file).any(|key| key != LoginKey::ClientId)
     }
 
+    /// Whether a listener that asks the source has `username-as-client-id`.
+    pub(crate) fn imposes_ids(&self) -> bool {
+        self.ways.iter().any(|(_, imposes_id)| *imposes_id)
+    }
+
     /// Whether a client may get the rules of a name that has no account in the source.
     pub(crate) fn admits_strangers(&self, file: &SourceFile) -> bool {
         let mut modes = self
