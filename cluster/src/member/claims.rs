@@ -74,6 +74,15 @@ impl Member {
         if proposer.is_behind() {
             return self.answer(&asked, claims::Verdict::Behind);
         }
+        let owner = row.as_ref().and_then(|row| row.user.as_deref());
+        if asked.is_reserved && (owner.is_none() || owner != asked.username.as_deref()) {
+            // without a lease, the tables may lack the row
+            let verdict = match self.lease.is_current() {
+                true => claims::Verdict::Reserved,
+                false => claims::Verdict::Unknown,
+            };
+            return self.answer(&asked, verdict);
+        }
         let request = ConnectRequest {
             client_id: (*asked.client_id).into(),
             user: asked.username.as_deref().map(Into::into),

@@ -7,6 +7,7 @@
 
 mod deletion;
 mod owner;
+pub mod withdrawal;
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -131,7 +132,8 @@ pub enum Action {
     Publish(Box<str>),
     /// To stay connected when the client's [`Permissions`] are due for renewal. [`Verdict::Renew`] accepts. After a refusal
     /// with 0x88 (Server unavailable) or 0x89 (Server busy) the shard asks again soon; any other refusal ends the
-    /// connection. Only 0x86, for a changed password, publishes the will. The connection is served while the question is open.
+    /// connection. Only 0x86, for a changed password or a deleted or barred user, publishes the will. The connection is served
+    /// while the question is open.
     Renew {
         /// The client's current rules. The rules of a token are stored nowhere else.
         acl: Option<Arc<Acl>>,
@@ -189,6 +191,8 @@ pub struct Grant {
     pub username: Option<Arc<str>>,
     /// The user name replaces the client id of CONNECT.
     pub username_as_client_id: bool,
+    /// The client's id is reserved for another user, so the client is admitted only if it owns that session already.
+    pub is_id_reserved: bool,
     /// The tenant into which the client is admitted.
     pub tenant: Option<Box<str>>,
     /// Which of the client's names, if any, the session belongs to.

@@ -89,6 +89,8 @@ pub struct Claim {
     /// The name that the client logged in with ([`LoginKey`](crate::auth::LoginKey)), if any. A claim that ends a deleted
     /// user's session has that user's name.
     pub username: Option<Arc<str>>,
+    /// The client id is reserved for another user, so the claim needs a session or a connection of `username` under it.
+    pub is_reserved: bool,
     /// Clean Start: an existing session of the client id ends.
     pub clean_start: bool,
     /// Session Expiry Interval; 0: the session ends with its connection.
@@ -207,6 +209,8 @@ pub enum Verdict {
     Again,
     /// The client id belongs to another user.
     OtherUser,
+    /// See [`Claim::is_reserved`].
+    Reserved,
     /// The cluster has not granted the claim, for example because it did not agree in time or has no leader.
     Unknown,
     /// The claim was refused because too many of this node's changes wait to be proposed to Raft.

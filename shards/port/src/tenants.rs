@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use corqtt_codec::namespace;
 
+pub(crate) use self::codec::RECORD_PREFIX;
 pub use self::codec::{Record, is_record};
 
 /// What a quota limits. The order is part of the stored format.

@@ -261,6 +261,9 @@ causes! {
     IdOfOtherUser "client-id-of-other-user", Refusals, Once,
         "the client id belongs to another user's session",
         "give the client its own id, or end that session with corqtt ctl kick CLIENT --end-session";
+    IdReserved "client-id-reserved", Refusals, Once,
+        "username-as-client-id gives the client id to another user",
+        "give the client an id that is no such user's name";
     IdInvalid "client-id-invalid", Refusals, Once,
         "the client id is empty, reserved or too long",
         "give the client another id";
@@ -423,6 +426,10 @@ causes! {
         "purged by an operator",
         "have their publishers send them again if they matter",
         Purged = "purged";
+    LoginWithdrawn "login-withdrawn", Discards, Never,
+        "delayed by a client whose user was then deleted, disabled or banned, or whose id was banned",
+        "publish them again if they matter",
+        LoginWithdrawn = "login-withdrawn";
     WillSuperseded "will-superseded", Discards, Never,
         "the will's client had connected again",
         "none is needed",

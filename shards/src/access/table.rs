@@ -105,6 +105,8 @@ struct Renewals {
     due: VecDeque<SessionSlot>,
     /// The next slot of a running pass over all sessions.
     pass: Option<usize>,
+    /// No question of a pass has a higher number.
+    pass_number: u32,
     /// When the last pass began (monotonic ms).
     pass_at_ms: Option<u64>,
     /// Sessions by the number of their question.
@@ -398,6 +400,13 @@ impl Access {
         self.renewals.pass_at_ms >= Some(since_ms)
     }
 
+    /// Whether [`Access::renew_all`] still has a session to ask about, or an answer to wait for.
+    pub(crate) fn is_rechecking(&self) -> bool {
+        let renewals = &self.renewals;
+        let is_of_pass = |number: &u32| *number <= renewals.pass_number;
+        renewals.pass.is_some() || renewals.asked.keys().any(is_of_pass)
+    }
+
     pub(crate) const fn deletions(&self) -> &Deletions {
         &self.deletions
     }
@@ -431,6 +440,7 @@ impl Access {
             None => {
                 let index = renewals.pass.take()?;
                 renewals.pass = Some(index + 1).filter(|next| *next < self.clients.len());
+                renewals.pass_number = renewals.number.saturating_add(1);
                 SessionSlot::new(index)
             }
         };
@@ -483,6 +493,8 @@ pub(crate) struct Granted {
     /// Replaces the user name of CONNECT.
     pub(crate) username: Option<Arc<str>>,
     pub(crate) tenant: Option<Box<str>>,
+    /// The client id is reserved for another user.
+    pub(crate) is_id_reserved: bool,
     pub(crate) password: Option<PasswordTag>,
     /// `None`: the auth provider has given no rules, and may want to be asked about each packet instead.
     pub(crate) terms: Option<Terms>,

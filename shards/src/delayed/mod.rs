@@ -6,8 +6,10 @@ pub(crate) mod entry;
 pub(crate) mod queues;
 mod schedule;
 pub(crate) mod usage;
+mod withdrawals;
 
 pub use delay::{Delay, InvalidDelay};
 pub use entry::{DelayedId, Entry};
 pub use schedule::Schedule;
 pub use usage::DelayedUsage;
+pub use withdrawals::Withdrawals;

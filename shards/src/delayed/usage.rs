@@ -48,6 +48,11 @@ impl DelayedUsage {
         self.published.load(Relaxed)
     }
 
+    /// Those of the tenants that have messages.
+    pub fn namespaces(&self) -> Vec<CompactString> {
+        lock(&self.by_tenant).keys().cloned().collect()
+    }
+
     /// `namespace` is empty outside the tenants.
     pub(crate) fn has_room(&self, namespace: &str, bytes: u64) -> bool {
         let (used, limit) = (self.bytes() + bytes, self.bytes_max());

@@ -102,6 +102,10 @@ impl Jobs {
         self.queue.is_empty()
     }
 
+    pub(crate) fn enforces_bans(&self) -> bool {
+        self.queue.iter().any(|job| matches!(job, Job::Bans(_)))
+    }
+
     /// Whether messages of that session are still going to other members of its groups.
     pub(crate) fn is_redispatching(&self, member: FormerOwner) -> bool {
         let is_its = |job: &Job| matches!(job, Job::Redispatch { from, .. } if *from == member);

@@ -10,6 +10,10 @@ use rustix::io::Errno;
 
 use crate::limited::Limited;
 
+pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
+pub(crate) const OTHER_USER_OR_SOURCE: &str = "its client id belongs to another user, or to this user under another name of its auth source; the source of auth.datasource has the name default";
+pub(crate) const RESERVED_ID: &str =
+    "username-as-client-id reserves its client id for another user";
 pub(crate) const TENANT_AT_QUOTA: &str = "its tenant is at its quota of connections or sessions";
 pub(crate) const TENANT_SUSPENDED: &str = "its tenant is suspended";
 

@@ -9,7 +9,7 @@ use corqtt_codec::namespace;
 use corqtt_port::locks::lock;
 
 use crate::config::{Config, DeclaredGroup, GroupSettings};
-use crate::delayed::DelayedUsage;
+use crate::delayed::{DelayedUsage, Withdrawals};
 use crate::limited::Limited;
 use crate::node::admission::ConnectionLimits;
 use crate::node::ban_table::BanTable;
@@ -39,6 +39,7 @@ pub struct NodeState {
     sink_omissions: Omissions,
     outputs: Arc<Outputs>,
     delayed: DelayedUsage,
+    withdrawals: Withdrawals,
     /// For other threads; a shard has these in its own settings.
     groups: Mutex<Arc<GroupSettings>>,
     group_reloads: AtomicU64,
@@ -74,6 +75,7 @@ impl NodeState {
             sink_omissions: Omissions::default(),
             outputs: Arc::default(),
             delayed: DelayedUsage::default(),
+            withdrawals: Withdrawals::default(),
             groups: Mutex::new(Arc::new(config.mqtt.groups.clone())),
             group_reloads: AtomicU64::new(0),
         }
@@ -106,6 +108,11 @@ impl NodeState {
     #[must_use]
     pub const fn delayed(&self) -> &DelayedUsage {
         &self.delayed
+    }
+
+    #[must_use]
+    pub const fn withdrawals(&self) -> &Withdrawals {
+        &self.withdrawals
     }
 
     pub const fn sink_omissions(&self) -> &Omissions {

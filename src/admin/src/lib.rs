@@ -19,6 +19,7 @@ use corqtt_bridges::MqttBridges;
 use corqtt_cluster::{AdminRequest, Proposer};
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::{Spools, kafka};
+use corqtt_metrics::delay_queues::keep_dropping_withdrawn;
 use corqtt_metrics::history::History;
 use corqtt_metrics::shard_probes::ShardProbes;
 pub use corqtt_metrics::shard_queries::Phase;
@@ -433,6 +434,12 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     tokio::spawn(parts.dead_letters.watch_tenants());
     tokio::spawn(problems::watch_losses(sources.clone()));
     tokio::spawn(http::outputs::keep_sampling(sources.clone()));
+    if let Some(node) = sources.api.node_state() {
+        tokio::spawn(keep_dropping_withdrawn(
+            sources.shards.clone(),
+            node.clone(),
+        ));
+    }
     tokio::spawn(totals::keep_storing(sources.clone()));
     tokio::spawn(traces::maintain(sources.clone()));
     // Peers forward admin API requests to this node even if it has no HTTP listener.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use corqtt_cluster::{Proposer, ProtocolLevel};
 use corqtt_platform::blocking::blocking;
 use corqtt_port::auth::Identity;
+use corqtt_port::auth::withdrawal::Publisher;
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::compared::Compared;
 use corqtt_settings::{AuthSource, Settings};
@@ -292,6 +293,21 @@ impl Admin {
         let _turn = self.turn.lock().await;
         let hashed = blocking(move || scheme.hash(&password, None)).await;
         hashed.map_err(|error| file::unsupported(&error))
+    }
+
+    /// The publishers whose login an edit would take away. Call it before the edit, which may remove the user's tenant.
+    pub async fn withdrawn_by(
+        &self,
+        key: &str,
+        edit: &Edit,
+        tenant: Option<String>,
+    ) -> Result<Vec<Publisher>, EditError> {
+        if Intent::of(edit) != Intent::Delete && edit.new_login().1 != Some(false) {
+            return Ok(Vec::new());
+        }
+        let (key, intent) = (key.to_owned(), Intent::of(edit));
+        self.ask(|chain| async move { chain.publishers(&key, &intent, tenant.as_deref()).await })
+            .await
     }
 
     /// Changes the source, and returns when the change is in force on every node that is up. With a `tenant`, it changes only

@@ -4,6 +4,7 @@
 //! A [`Policy`] sees a client's names as it writes them. The shards have them qualified by tenant and source.
 
 mod admin;
+mod reserved_ids;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -162,6 +163,7 @@ impl Chain {
             (of_login, named) => of_login.or(named),
         };
         self.check_required(policy, client, grant.tenant.as_deref())?;
+        grant.is_id_reserved = self.is_id_reserved(source, client, grant);
         if **source != *DEFAULT_SOURCE {
             let name = grant.username.as_deref().or(client.username.as_deref());
             grant.username = Some(namespace::qualify_user(source, name).into());

@@ -249,6 +249,7 @@ pub(super) fn new_grant(key: LoginKey, proof: Proof, permissions: Permissions) -
     Box::new(Grant {
         username: None,
         username_as_client_id: false,
+        is_id_reserved: false,
         tenant: None,
         password: None,
         key,

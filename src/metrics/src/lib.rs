@@ -7,6 +7,7 @@
 //!
 //! All of it runs on the admin thread, whose HTTP API also sends its other probes through [`shard_probes`].
 
+pub mod delay_queues;
 #[cfg(any(test, feature = "doubles"))]
 pub mod doubles;
 pub mod history;

@@ -18,7 +18,7 @@ const DECLARED_PERIOD: Duration = Duration::from_millis(2);
 pub struct NoReply(pub usize);
 
 /// The shards' mailboxes for probes.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ShardProbes(pub Vec<Sender<Probe>>);
 
 impl ShardProbes {

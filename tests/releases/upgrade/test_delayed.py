@@ -5,7 +5,7 @@ import pytest
 
 from harness import V5
 from harness.sessions import resumed, sleeper
-from harness.traffic.delayed import await_waiting, offer
+from harness.traffic.delayed import await_waiting, listed, offer
 from releases.upgrade.test_outputs import replace
 
 pytestmark = pytest.mark.full
@@ -43,3 +43,15 @@ def test_each_release_publishes_what_the_other_has_stored(new_site, previous, go
     assert offer(site.client(), [(3, "job", b"kept")]) == [0]
     restart(site, second)
     assert resumed(site.nodes[0], V5, name).expect_message().payload == b"kept"
+
+
+def test_a_ban_drops_what_the_latest_release_has_stored_and_that_release_still_starts(new_site, previous):
+    site = new_site(1, program=previous)
+    for name in ("banned", "other"):
+        assert offer(site.client(name=name), [(LONG_SECONDS, "job", b"late")]) == [0]
+    restart(site, None)
+    site.api().post("/api/v1/mqtt/blacklist/banned")
+    await_waiting(site, 1)
+    restart(site, previous)
+    assert [row["client_id"] for row in listed(site)] == ["other"]
+    assert site.api().get("/api/v1/mqtt/blacklist") == ["banned"]

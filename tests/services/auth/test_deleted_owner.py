@@ -41,8 +41,7 @@ def test_clean_start_replaces_the_session_of_a_deleted_user(sources, open_site, 
         assert opened(stack, site, new, device)[1].reason == NOT_AUTHORIZED
         wire, connack = opened(stack, site, new, device, **CLEAN_START)
         assert (connack.reason, connack.resumed) == (ACCEPTED, False)
-        wire.publish("will", b"marker", qos=1)
-        assert watcher.expect_message().payload == b"marker"
+        assert watcher.expect_message().payload == b"gone"
         leave(wire)
         wire, connack = opened(stack, site, new, device)
         assert connack.resumed

@@ -277,13 +277,13 @@ def test_a_member_that_may_not_read_any_more_leaves_its_group(site):
     assert [other.expect_message().payload[0] for _ in range(6)] == list(range(6))
 
 
-def test_a_removed_user_is_disconnected_without_its_will(site):
+def test_a_removed_user_is_disconnected_with_its_will(site):
     topic, user = unique("open/"), site.user({})
     seen, wire = watcher(site.there, f"{topic}/#"), client(site.here, user, **will(f"{topic}/will"))
     del site.users.rules[user]
     site.reload()
     wire.expect_refused(NOT_AUTHORIZED)
-    assert topics_before(seen, client(site.here, "root"), f"{topic}/end") == []
+    assert seen.expect_message().topic == f"{topic}/will"
 
 
 def test_a_forbidden_will_fails_connect(site):

@@ -88,7 +88,7 @@ def test_a_service_is_not_asked_about_a_login_again(sources, open_site, stack):
 
 @pytest.mark.parametrize("mode", ["username", "clientid"])
 @pytest.mark.parametrize("name", each("redis", "users"))
-def test_deleting_a_user_ends_its_sessions_without_their_wills(sources, open_api, stack, name, mode):
+def test_deleting_a_user_ends_its_sessions_and_publishes_their_wills(sources, open_api, stack, name, mode):
     site, _ = open_api(sources(name), {"auth-mode": mode, "acl-mode": mode})
     away, online, other = (site.user(ALL) for _ in range(3))
     watcher, _ = opened(stack, site, other, other.name)
@@ -102,13 +102,29 @@ def test_deleting_a_user_ends_its_sessions_without_their_wills(sources, open_api
     for user in (away, online):
         site.ctl.run("users", "delete", user.name, "--yes")
     wires[online].expect_refused(NOT_AUTHORIZED)
+    assert [watcher.expect_message().payload for _ in wires] == [b"gone"] * 2
     watcher.publish("commands", b"for the old users", qos=1)
     for user in (away, online):
         site.ctl.run("users", "add", user.name, "--acl=#=3", stdin=user.password)
-        wire, connack = opened(stack, site, user, user.name)
+        _, connack = opened(stack, site, user, user.name)
         assert (connack.reason, connack.resumed) == (ACCEPTED, False)
-    wire.publish("will", b"marker", qos=1)
-    assert watcher.expect_message().payload == b"marker"
+
+
+@pytest.mark.parametrize("mode", ["username", "clientid"])
+def test_an_outage_drops_no_delayed_message_and_a_deletion_only_its_users(sources, open_api, stack, mode):
+    site, api = open_api(sources("redis"), BRIEF | {"auth-mode": mode, "acl-mode": mode})
+    ann, bob = site.user(ALL), site.user(ALL)
+    wires = [opened(stack, site, user, user.name)[0] for user in (ann, bob)]
+    wires[1].subscribe("job", 1)
+    for wire in wires:
+        assert wire.publish("$delayed/600/job", qos=1).reason == 0
+    assert wires[0].publish("$delayed/1/job", b"due", qos=1).reason == 0
+    with killed(site.source.server):
+        api.request("DELETE", f"{USERS}/{bob.name}").expect(503)
+        await_fact(lambda: site.broker.metric("corqtt_delayed_published_total") == 1, "the message is published")
+    assert wires[1].expect_message().payload == b"due"
+    api.delete(f"{USERS}/{ann.name}")
+    assert [row["client_id"] for row in api.get("/api/v1/delayed")["items"]] == [bob.name]
 
 
 def test_an_edit_of_the_file_ends_no_session(open_site, stack):

@@ -15,7 +15,7 @@ use corqtt_codec::namespace;
 use super::TenantState::{Active, Deleted, Suspended};
 use super::{Bucket, TenantRecord, TenantState, TotalsRecord};
 
-const RECORD_PREFIX: &str = "\0t1\0";
+pub(crate) const RECORD_PREFIX: &str = "\0t1\0";
 
 const fn letter(state: TenantState) -> &'static str {
     match state {
@@ -32,7 +32,7 @@ pub trait Record: Sized {
     fn of_entry(entry: &str) -> Option<Self>;
 }
 
-/// Whether an entry of the list of bans is a tenant or its totals, and so no ban.
+/// Whether an entry of the list of bans is a tenant, its totals or a withdrawal, and so no ban.
 #[must_use]
 pub fn is_record(entry: &str) -> bool {
     entry.starts_with(RECORD_PREFIX)

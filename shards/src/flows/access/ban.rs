@@ -66,6 +66,7 @@ impl Shard {
         self.access.bans_mut().set(client_id, banned);
         self.node.bans.set(client_id, banned);
         self.node.tenants().set(client_id, banned);
+        self.node.withdrawals().set(client_id, banned);
         if banned {
             self.disconnect(client_id, "its client id was banned");
         }

@@ -5,10 +5,9 @@
 use corqtt_codec::{Connect, ReasonCode, namespace};
 use corqtt_port::auth::{Identity, Verdict};
 
-use crate::flows::mqtt::accept::{OTHER_USER, OTHER_USER_OR_SOURCE};
 use crate::mqtt::pending::{Admitted, Claiming, Pending, Replacing, connect_of};
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, Denial, Why};
+use crate::net::reason::{Close, Denial, OTHER_USER, OTHER_USER_OR_SOURCE, Why};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -62,7 +61,10 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
-        if !connect.clean_start || admitted.replacing != Replacing::NotAsked {
+        if !connect.clean_start
+            || admitted.replacing != Replacing::NotAsked
+            || self.takes_reserved_id(connect, &admitted)
+        {
             // the session may be on another node, so only the client's own source is known
             let why = match namespace::split_user(admitted.owner(connect).username).0 {
                 Some(_) => OTHER_USER_OR_SOURCE,
@@ -147,15 +149,14 @@ impl Shard {
         }
     }
 
-    /// Closes the session's connection without its will, unless the connection is closing already. A delayed will is refused
-    /// when the auth provider is asked about it.
+    /// Closes the session's connection, unless it is closing already. Its last rules judge its will.
     fn disconnect_deleted_user(&mut self, session: SessionSlot, why: Why) {
         let connection = self.sessions[session].connection;
         if connection != ConnectionSlot::NONE {
             let close = Close {
                 reason: Some(self.obscured_reason(ReasonCode::NOT_AUTHORIZED)),
                 why,
-                keep_will: false,
+                keep_will: true,
             };
             self.close_now(connection, close);
         }

@@ -164,6 +164,7 @@ impl Shard {
     pub(crate) fn granted(&self, slot: ConnectionSlot, grant: Grant) -> (Granted, Box<[u8]>) {
         let granted = Granted {
             tenant: grant.tenant,
+            is_id_reserved: grant.is_id_reserved,
             password: grant.password,
             login: Login {
                 key: grant.key,
@@ -186,6 +187,7 @@ impl Shard {
                 remote: self.connections[slot].peer.address(),
             },
             tenant: None,
+            is_id_reserved: false,
             password: None,
             username: None,
             terms: None,

@@ -113,7 +113,7 @@ impl Shard {
             let pause_ms = RETRY_MS + self.router.random() % RETRY_MS;
             self.renew_by(session, self.now.mono_ms + pause_ms);
         } else {
-            // a user whose password was changed may still publish; after any other refusal the will is in doubt
+            // the end of a login leaves its last rules to judge the will; any other refusal puts those rules in doubt
             let keep_will = reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD;
             self.end_access(session, ReasonCode::NOT_AUTHORIZED, cause, keep_will);
         }

@@ -15,7 +15,7 @@ use crate::mqtt::pending::{Admitted, Claiming, Pending, Replacing, connect_of};
 use crate::mqtt::stored_wills::Places;
 use crate::mqtt::will_owner::WillOwner;
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, Refused};
+use crate::net::reason::{Close, RESERVED_ID, Refused};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;
@@ -48,6 +48,7 @@ impl Shard {
             connection: self.connections.key(slot),
             client_id: client_id.into(),
             username: admitted.claim_key(connect).map(Into::into),
+            is_reserved: self.takes_reserved_id(connect, &admitted),
             clean_start: connect.clean_start,
             expiry_secs: if is_own {
                 self.expiry_secs(connect).0
@@ -221,6 +222,10 @@ impl Shard {
                 return self.take_client_id(slot, &connect, &packet, admitted);
             }
             Verdict::OtherUser => return self.meet_other_user(slot, &connect, &packet, admitted),
+            Verdict::Reserved => {
+                let (reason, why) = (ReasonCode::NOT_AUTHORIZED, RESERVED_ID);
+                return self.refuse_admitted(slot, &connect, &admitted, &Refused { reason, why });
+            }
             Verdict::Again => WAITED_TOO_LONG,
             Verdict::HeldElsewhere => {
                 "another node holds its client id or its session, and cannot hand it over now"

@@ -201,6 +201,7 @@ impl Shard {
             connection: ConnectionSlot::NONE.key(0),
             client_id: client_id.clone(),
             username: None,
+            is_reserved: false,
             clean_start: false,
             expiry_secs: u32::MAX,
         }));

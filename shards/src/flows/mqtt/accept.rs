@@ -24,7 +24,7 @@ use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::mqtt::problems::shortened;
 use crate::net::connection::{Connection, Stage};
 use crate::net::connections::CARRY_BYTES;
-use crate::net::reason::{Close, Refused, TENANT_AT_QUOTA, TENANT_SUSPENDED};
+use crate::net::reason::{Close, OTHER_USER, Refused, TENANT_AT_QUOTA, TENANT_SUSPENDED};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, RouteMark, SessionSlot};
 use crate::waiter::Waiter;
@@ -37,8 +37,6 @@ const LATE_MAX: u32 = 1 << 20;
 const UNREAD_INPUT_WAIT_MS: u64 = 1000;
 /// This much unread input may have closed TCP's receive window, which begins at 64 KiB or less.
 const FULL_WINDOW_BYTES: u64 = 32 << 10;
-pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
-pub(crate) const OTHER_USER_OR_SOURCE: &str = "its client id belongs to another user, or to this user under another name of its auth source; the source of auth.datasource has the name default";
 const STORE_BEHIND: &str = "the store is far behind, and would have to keep its session";
 
 /// When the unread input of a client's old connection will be read.
@@ -302,14 +300,8 @@ impl Shard {
             let why = "the store cannot be written, and would have to keep or end its session";
             return refused(ReasonCode::SERVER_UNAVAILABLE, why);
         }
-        if self.access.is_on()
-            && let Some(existing) = self.sessions.find(client_id)
-            && let Some(key) = self.login_key(existing)
-            && Some(key) != admitted.claim_key(connect)
-        {
-            return refused(ReasonCode::NOT_AUTHORIZED, OTHER_USER);
-        }
-        None
+        let why = self.why_id_is_taken(connect, admitted)?;
+        refused(ReasonCode::NOT_AUTHORIZED, why)
     }
 
     /// Whether this CONNECT must not take over the client's other, open connection. That holds if nothing follows this

@@ -4,8 +4,11 @@
 use corqtt_port::claims::ToCluster;
 use corqtt_port::store::Op;
 use corqtt_session::Deadline;
+use corqtt_topics::acl::Action;
 
+use crate::access::table::Rules;
 use crate::event_loop::job::{FormerOwner, Job};
+use crate::flows::access::judge::names_of;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -61,7 +64,18 @@ impl Shard {
             return;
         }
         let had_will = slot.session.has_will();
-        let closed = slot.session.close(keep_will, self.now);
+        let mut closed = slot.session.close(keep_will, self.now);
+        // the connection's rules refuse a delayed will now, since its user may have none when it is due
+        if let (Some(will), Rules::Acl(acl)) = (slot.session.will(), self.access.rules(session))
+            && !(acl.judge(
+                Action::Write,
+                will.message.topic.as_str(),
+                names_of(&slot.session),
+            ))
+            .allowed
+        {
+            closed.will = slot.session.take_will();
+        }
         if slot.session.is_durable() && !closed.ended {
             let client_id = slot.client_id();
             if had_will && !slot.session.has_will() {

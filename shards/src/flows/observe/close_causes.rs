@@ -8,10 +8,11 @@ use corqtt_transport::tls::HandshakeFailure;
 
 use crate::flows::cluster::redirect::SHUTTING_DOWN;
 use crate::flows::groups::holding::ACK_TIMEOUT;
-use crate::flows::mqtt::accept::{OTHER_USER, OTHER_USER_OR_SOURCE};
 use crate::flows::mqtt::connect::DELAYED_WILL;
 use crate::flows::net::decode::{NOT_CONNECT, SPEAKS_HTTP, SPEAKS_PROXY, SPEAKS_TLS};
-use crate::net::reason::{Close, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
+use crate::net::reason::{
+    Close, OTHER_USER, OTHER_USER_OR_SOURCE, RESERVED_ID, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why,
+};
 
 /// How the texts about a CONNECT's will begin.
 const ITS_WILL: &str = "its will";
@@ -83,6 +84,7 @@ fn of_broker(reason: Option<ReasonCode>, text: &str, was_live: bool) -> Option<C
         (_, ACK_TIMEOUT) => Cause::AckTimeout,
         (_, TENANT_AT_QUOTA) => Cause::TenantFull,
         (_, OTHER_USER | OTHER_USER_OR_SOURCE) => Cause::IdOfOtherUser,
+        (_, RESERVED_ID) => Cause::IdReserved,
         (_, DELAYED_WILL) => Cause::WillDelayed,
         (_, SHUTTING_DOWN)
         | (

@@ -91,6 +91,10 @@ impl ApiState {
         self.node_state.as_deref().map(NodeState::tenants)
     }
 
+    pub(crate) const fn node_state(&self) -> Option<&Arc<NodeState>> {
+        self.node_state.as_ref()
+    }
+
     pub(super) fn delayed(&self) -> Option<&DelayedUsage> {
         self.node_state.as_deref().map(NodeState::delayed)
     }

@@ -28,6 +28,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::api::roles::of_nodes;
+use super::api::withdrawals::withdraw_after;
 use super::error::{Answer, Failure};
 use super::extract::{JsonBody, Params, PathParts};
 use super::precondition::{Precondition, exists, is_gone};
@@ -237,8 +238,9 @@ async fn edit(sources: &Arc<Sources>, key: &str, edit: Edit) -> Result<(), Failu
         true => of_nodes(sources).await,
         false => NodeRoles::default(),
     };
+    let publishers = admin.withdrawn_by(key, &edit, tenant(sources)).await?;
     let edited = admin.edit(key.to_owned(), edit, tenant(sources), cluster, node_roles);
-    Ok(edited.await?)
+    withdraw_after(sources, publishers, async { Ok(edited.await?) }).await
 }
 
 async fn changed(sources: &Sources, username: String) -> Answer<ChangedMqttUser> {
@@ -449,7 +451,7 @@ async fn change_over(
     changed(&sources, username).await
 }
 
-/// Removes a user with its rules and its sessions, and disconnects its clients.
+/// Removes a user with its rules, its sessions and its delayed messages, and disconnects its clients.
 #[utoipa::path(delete, path = "/api/v1/auth/users/{username}", tag = "auth", params(Scoped, ("username" = String, Path)), responses((status = OK, body = MqttUserName)))]
 async fn delete_user(
     Scoped(sources): Scoped,

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Answers those requests of the HTTP API that concern all sources: which one has a user, and in which tenant.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
-use corqtt_settings::AuthWay;
+use corqtt_port::auth::withdrawal::{NameKind, Publisher, Tenancy};
+use corqtt_settings::{AuthWay, CertificateTenant};
 use corqtt_topics::acl::Action;
 
 use super::Chain;
@@ -117,6 +118,41 @@ impl Chain {
             )));
         }
         Ok(())
+    }
+
+    /// The names under which a user of the source that the API changes has published. `tenant` is that of the request.
+    pub(crate) async fn publishers(
+        &self,
+        key: &str,
+        intent: &Intent,
+        tenant: Option<&str>,
+    ) -> Result<Vec<Publisher>, EditError> {
+        // a source without accounts refuses the request itself
+        let Some(account) = self.primary().current_account(key).await? else {
+            return Ok(Vec::new());
+        };
+        let listeners = || self.listeners.asking(self.primary);
+        let is_unknown = account == Account::Unknown;
+        let tenancies = match (tenant.or_else(|| account.named_tenant()), intent) {
+            (Some(name), _) => BTreeSet::from([Tenancy::of(Some(name))]),
+            (None, Intent::Add(_)) if is_unknown => BTreeSet::new(),
+            // an edit of the source has removed the account with its tenant, or certificates name the tenants
+            _ if is_unknown || self.certificate_tenant != CertificateTenant::Off => {
+                BTreeSet::from([Tenancy::Any])
+            }
+            _ => BTreeSet::from_iter(listeners().map(|own| Tenancy::of(own.tenant.as_deref()))),
+        };
+        let mode = self.primary().file.auth_mode;
+        let mut kinds = vec![NameKind::ProvedUsername];
+        if listeners().any(|own| own.auth.unwrap_or(mode) == AuthWay::ClientId) {
+            kinds.push(NameKind::ClientId);
+        }
+        let mut publishers = Vec::new();
+        for tenancy in tenancies {
+            publishers
+                .extend((kinds.iter()).map(|kind| Publisher::new(*kind, key, tenancy.clone())));
+        }
+        Ok(publishers)
     }
 
     /// The users whom a new user of the same name would lock out, each with the name of its source.

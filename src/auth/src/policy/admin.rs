@@ -197,7 +197,7 @@ impl Policy {
         };
         let client = &*client;
         if let Err(refusal) = self
-            .check_not_barred(client, key, proof, Purpose::Login, Refusal::login)
+            .check_not_barred(client, key, proof, Purpose::Login)
             .await
         {
             return Ok(Explanation::not_admitted(refusal.cause()));

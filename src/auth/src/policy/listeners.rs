@@ -7,13 +7,13 @@ use corqtt_settings::{AuthWay, Settings};
 use corqtt_shards::Listener;
 
 #[derive(Debug)]
-struct Own {
+pub(crate) struct Own {
     /// `None`: the `auth-mode` of the source's file applies.
-    auth: Option<AuthWay>,
+    pub(crate) auth: Option<AuthWay>,
     sources: Option<Vec<usize>>,
-    tenant: Option<String>,
+    pub(crate) tenant: Option<String>,
     requires_tenant: bool,
-    username_as_client_id: bool,
+    pub(crate) username_as_client_id: bool,
 }
 
 /// By a listener's place in the shards' configuration.
@@ -54,6 +54,14 @@ impl Listeners {
         listener
             .and_then(|at| self.0.get(usize::from(at)))
             .is_some_and(|own| own.username_as_client_id)
+    }
+
+    /// The listeners that have this source check their logins.
+    pub(crate) fn asking(&self, source: usize) -> impl Iterator<Item = &Own> {
+        self.0.iter().filter(move |own| {
+            own.auth != Some(AuthWay::Anonymous)
+                && own.sources.as_ref().is_none_or(|all| all.contains(&source))
+        })
     }
 
     /// Whether some listener asks both of these sources.

@@ -26,7 +26,7 @@ impl Policy {
         // whatever `auth-mode` is, the user name is what the certificate proves
         let (key, proof) = (LoginKey::Username, Proof::Certificate);
         let (_, age) = self
-            .check_not_barred(client, key, proof, Purpose::Login, Refusal::login)
+            .check_not_barred(client, key, proof, Purpose::Login)
             .await?;
         let mut grant = self.grant(client, key, proof, age).await?;
         grant.username.clone_from(&client.username);

@@ -105,6 +105,10 @@ impl Policy {
                 if proof == Proof::Certificate && account.value.is_foreign(client.tenant()) {
                     return Ok(None);
                 }
+                // the will of a disabled user is still judged in its tenant
+                if let (Purpose::Will, Account::ForbiddenIn(tenant)) = (purpose, &account.value) {
+                    return Ok(Some(Box::from(&**tenant)));
+                }
                 Ok(account.value.tenant()?.map(Into::into))
             }
             _ => Ok(None),

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_codec::ReasonCode;
 use corqtt_port::auth::{LoginKey, Permissions, Proof};
 use corqtt_settings::AuthWay;
 use corqtt_topics::acl::{Acl, Action, Matching, Permission, Rule, Rules};
@@ -31,15 +32,41 @@ impl Policy {
         if let Logins::Token(jwt) = self.file.source.logins()
             && let Some(login) = client.login.filter(|login| login.proof == Proof::Token)
         {
-            self.check_not_barred(client, login.key, login.proof, purpose, Refusal::revoked)
+            self.check_not_barred(client, login.key, login.proof, purpose)
                 .await?;
             return self.renew_token(jwt, client, login.key, held);
         }
         let of_token = || held.map_or_else(no_rules, |acl| acl.source().clone());
-        self.current_permissions(client, purpose, of_token).await
+        let (key, proof) = login_of(client);
+        if proof == Proof::OpenListener {
+            return Ok(Permissions::default());
+        }
+        let (client, age) = self.check_not_barred(client, key, proof, purpose).await?;
+        self.current_permissions(&client, age, purpose, of_token)
+            .await
     }
 
+    /// A will outlasts its client's login, so only the rules decide.
     pub(super) async fn judge_will(&self, client: &Client, topic: &str) -> Result<(), Refusal> {
+        let ((key, proof), purpose) = (login_of(client), Purpose::Will);
+        if proof == Proof::OpenListener {
+            return Ok(());
+        }
+        let (named, age) = match self.check_not_barred(client, key, proof, purpose).await {
+            Err(refusal) if refusal.reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD => {
+                // The rules are gone with the user, and have allowed the will at CONNECT and at the connection's end.
+                // mosquitto's rules admit any will, and are in a file of their own.
+                let mut files = self.file.source.files().into_iter();
+                if proof == Proof::Password
+                    && !files.any(|users| users.common.matching() == Matching::Mosquitto)
+                    && self.is_deleted(name(key, client)).await?
+                {
+                    return Ok(());
+                }
+                (Cow::Borrowed(client), None)
+            }
+            checked => checked?,
+        };
         // the token is gone, and allowed this topic at CONNECT
         let all = [
             Rule::everything(),
@@ -47,7 +74,7 @@ impl Policy {
         ];
         let of_token = || Arc::new(Rules::new(all, Matching::Longest));
         let Some(acl) = self
-            .current_permissions(client, Purpose::Will, of_token)
+            .current_permissions(&named, age, purpose, of_token)
             .await?
             .acl
         else {
@@ -63,56 +90,50 @@ impl Policy {
         Err(Refusal::revoked(cause))
     }
 
+    /// `age` is that of the client's account, if one was looked up.
     async fn current_permissions(
         &self,
         client: &Client,
+        age: Option<Duration>,
         purpose: Purpose,
         of_token: impl FnOnce() -> Arc<Rules>,
     ) -> Result<Permissions, Refusal> {
-        let login = client.login.map(|login| (login.key, login.proof));
-        let (key, proof) = login.unwrap_or((LoginKey::None, Proof::Unchecked));
-        if proof == Proof::OpenListener {
-            return Ok(Permissions::default());
-        }
-        let (client, age) = self
-            .check_not_barred(client, key, proof, purpose, Refusal::revoked)
-            .await?;
+        let (key, proof) = login_of(client);
         match proof {
-            Proof::Token => Ok(self.token_permissions(&client, of_token())),
+            Proof::Token => Ok(self.token_permissions(client, of_token())),
             _ => {
-                let roles = self.membership(&client, (key, proof), purpose).await?;
-                check_id(&client, key, roles.options)?;
-                self.permissions(&client, (key, proof), roles, age, purpose)
+                let roles = self.membership(client, (key, proof), purpose).await?;
+                check_id(client, key, roles.options)?;
+                self.permissions(client, (key, proof), roles, age, purpose)
                     .await
             }
         }
     }
 
     /// Checks that neither the list nor the source bars a client whose proof stands. Returns the client under the name that its
-    /// rules have, and the age of its account if one was looked up.
+    /// rules have, and the age of its account if one was looked up. A barred client gets 0x86, like one whose password is wrong.
     pub(super) async fn check_not_barred<'a>(
         &self,
         client: &'a Client,
         key: LoginKey,
         proof: Proof,
         purpose: Purpose,
-        refuse: fn(String) -> Refusal,
     ) -> Result<(Cow<'a, Client>, Option<Duration>), Refusal> {
         let without_account = Ok((Cow::Borrowed(client), None));
         // a will has no listener, whose `auth` may have had its login checked
         let is_checked = self.login_key(client) != LoginKey::None || proof == Proof::Password;
-        if !is_checked || self.is_whitelisted(client, refuse)? {
+        if !is_checked || self.is_whitelisted(client, Refusal::login)? {
             return without_account;
         }
         if proof == Proof::List {
             let cause = "the black and white list no longer admits it";
-            return Err(refuse(cause.to_owned()));
+            return Err(Refusal::login(cause));
         }
         if client.login.is_some()
             && self.was_anonymous(client, proof)
             && !self.file.allows_anonymous
         {
-            return Err(refuse("anonymous clients are no longer allowed".to_owned()));
+            return Err(Refusal::login("anonymous clients are no longer allowed"));
         }
         let (Logins::Stored(accounts), Proof::Password | Proof::Certificate) =
             (self.file.source.logins(), proof)
@@ -121,17 +142,17 @@ impl Policy {
         };
         let (found, account) = self.find(accounts, client, key, purpose).await?;
         if let Cow::Owned(found) = &found {
-            self.is_whitelisted(found, refuse)?;
+            self.is_whitelisted(found, Refusal::login)?;
         }
         match account.value {
             _ if proof == Proof::Certificate && account.value.is_foreign(client.tenant()) => {
                 Ok((Cow::Borrowed(client), Some(account.age)))
             }
-            Account::ForbiddenIn(_) => Err(refuse(Forbidden::NotAllowed.text().to_owned())),
-            Account::Forbidden(cause) => Err(refuse(cause.text().to_owned())),
+            Account::ForbiddenIn(_) => Err(Refusal::login(Forbidden::NotAllowed.text())),
+            Account::Forbidden(cause) => Err(Refusal::login(cause.text())),
             // a certificate needs no account, and proves its own spelling of the name only
             _ if proof == Proof::Certificate => Ok((Cow::Borrowed(client), Some(account.age))),
-            Account::Unknown | Account::Alias(_) => Err(refuse("the user was deleted".to_owned())),
+            Account::Unknown | Account::Alias(_) => Err(Refusal::login("the user was deleted")),
             Account::Allowed(_) | Account::InTenant(_) => Ok((found, Some(account.age))),
         }
     }
@@ -255,6 +276,11 @@ impl Policy {
     fn acl(&self, key: LoginKey, acl: Acl) -> Arc<Acl> {
         self.common.acls.borrow_mut().intern(for_login(key, acl))
     }
+}
+
+fn login_of(client: &Client) -> (LoginKey, Proof) {
+    let login = client.login.map(|login| (login.key, login.proof));
+    login.unwrap_or((LoginKey::None, Proof::Unchecked))
 }
 
 /// A login by client id leaves the user name to the client, which could choose another's topics with it.

@@ -129,6 +129,10 @@ impl Users {
         self.records.get(name)?.member.as_deref()
     }
 
+    pub(crate) fn account_of(&self, name: &str) -> Option<&Account> {
+        self.records.get(name)?.account.as_ref()
+    }
+
     /// `None` unless the user's old password still works.
     pub(crate) fn changeover(&self, name: &str) -> Option<&Changeover> {
         let changeover = self.records.get(name)?.changeover.as_deref();

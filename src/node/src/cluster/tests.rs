@@ -79,6 +79,7 @@ impl Alone {
             },
             client_id: client_id.into(),
             username: None,
+            is_reserved: false,
             clean_start: true,
             expiry_secs: 0,
         }));

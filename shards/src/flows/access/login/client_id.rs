@@ -11,7 +11,7 @@ use corqtt_transport::Carry;
 
 use crate::access::privileges::Privileges;
 use crate::mqtt::pending::Admitted;
-use crate::net::reason::without_token;
+use crate::net::reason::{OTHER_USER, RESERVED_ID, without_token};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
@@ -66,6 +66,33 @@ impl Shard {
             .and_then(|grant| grant.username.as_deref())
             .or(connect.username);
         as_client_id(namespace::split_user(username).1).map(|name| Some(name.into()))
+    }
+
+    /// Why the client's id is another user's, as far as this shard knows.
+    pub(crate) fn why_id_is_taken(
+        &self,
+        connect: &Connect<'_>,
+        admitted: &Admitted,
+    ) -> Option<&'static str> {
+        if !self.access.is_on() {
+            return None;
+        }
+        // in a cluster the client may own the session on another node, which its claim shows
+        if !self.cluster.is_on() && self.takes_reserved_id(connect, admitted) {
+            return Some(RESERVED_ID);
+        }
+        let key = self.login_key(self.sessions.find(admitted.client_id(connect))?)?;
+        (Some(key) != admitted.claim_key(connect)).then_some(OTHER_USER)
+    }
+
+    /// Whether the client's id is reserved for another user, and this shard has no session under it that the client owns.
+    pub(crate) fn takes_reserved_id(&self, connect: &Connect<'_>, admitted: &Admitted) -> bool {
+        let client_id = admitted.client_id(connect);
+        let is_owner = || {
+            let key = (self.sessions.find(client_id)).and_then(|session| self.login_key(session));
+            key.is_some() && key == admitted.owner(connect).key(client_id)
+        };
+        (admitted.granted.as_ref()).is_some_and(|granted| granted.is_id_reserved) && !is_owner()
     }
 
     /// Sends a connection whose login is granted to `owner`, the shard of its imposed id.

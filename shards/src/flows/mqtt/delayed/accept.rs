@@ -207,7 +207,7 @@ impl Shard {
         let now_ms = self.config.calendar.now_ms();
         let entry = Entry {
             id: DelayedId {
-                stamp: self.node.outputs().next_stamp(now_ms),
+                stamp: self.node.withdrawals().next_stamp(now_ms),
                 random: self.router.random() as u32,
             },
             schedule: Schedule::new(offer.delay, now_ms, unix_ms),

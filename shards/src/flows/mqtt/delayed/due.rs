@@ -109,6 +109,9 @@ impl Shard {
             && !self.drops_for_deleted_tenant(topic)
         {
             match Entry::read(first.message.as_ref()) {
+                Some(entry) if self.node.withdrawals().covers(&entry) => {
+                    self.metrics.count_drop(DropReason::LoginWithdrawn);
+                }
                 Some(entry) => self.publish_entry(entry),
                 None => {
                     log::error!(topic = topic; "a delayed message cannot be read, and is dropped");

@@ -27,7 +27,16 @@ pub enum DelayRequest {
     /// How many delayed messages this shard has taken from a client, and when the last is due (Unix ms), if that is yet to come.
     OfClient(Arc<str>, ReplyTo<Option<(u64, u64)>>),
     /// Removes messages, by their sequence numbers and sizes, that were read after the report was made.
-    Cancel(DelayQueueReport, Vec<(u64, usize)>, ReplyTo<Cancelled>),
+    Cancel {
+        read: DelayQueueReport,
+        messages: Vec<(u64, usize)>,
+        reason: DropReason,
+        reply_to: ReplyTo<Cancelled>,
+    },
+    /// Whether a client may still be connected whom a ban or a change of the users keeps out.
+    IsDisconnecting(ReplyTo<bool>),
+    /// A stamp above those of all messages that this node has taken.
+    Stamp(ReplyTo<u64>),
 }
 
 #[derive(Clone, Debug)]
@@ -75,8 +84,18 @@ impl Shard {
                     .map(|queue| self.report_delay_queue(queue));
                 reply(to, reports.collect());
             }
-            DelayRequest::Cancel(read, messages, to) => {
-                reply(to, self.cancel_delayed(&read, &messages))
+            DelayRequest::Cancel {
+                read,
+                messages,
+                reason,
+                reply_to,
+            } => reply(reply_to, self.cancel_delayed(&read, &messages, reason)),
+            DelayRequest::IsDisconnecting(to) => {
+                self.enforce_new_bans();
+                reply(to, self.jobs.enforces_bans() || self.access.is_rechecking());
+            }
+            DelayRequest::Stamp(to) => {
+                reply(to, self.node.withdrawals().next_stamp(self.now.wall_ms));
             }
         }
     }
@@ -98,7 +117,12 @@ impl Shard {
         }
     }
 
-    fn cancel_delayed(&mut self, read: &DelayQueueReport, messages: &[(u64, usize)]) -> Cancelled {
+    fn cancel_delayed(
+        &mut self,
+        read: &DelayQueueReport,
+        messages: &[(u64, usize)],
+        reason: DropReason,
+    ) -> Cancelled {
         let queue = self.sessions.find(&read.id);
         let Some(queue) = queue.filter(|queue| self.may_purge(*queue)) else {
             return Cancelled::Unavailable;
@@ -116,7 +140,7 @@ impl Shard {
         self.refresh_delay_queue(queue);
         let after = self.report_delay_queue(queue);
         let count = before.count - after.count;
-        self.metrics.drops_mut().add(DropReason::Purged, count);
+        self.metrics.drops_mut().add(reason, count);
         Cancelled::Done(count, after.version)
     }
 }

@@ -75,6 +75,7 @@ impl Shard {
         if state.is_delay_queue() {
             self.delayed.add(session, state.client_id());
             self.refresh_delay_queue(session);
+            self.node.withdrawals().note_arrival();
         }
     }
 

@@ -18,6 +18,7 @@ use super::local::evidence::EVIDENCE;
 use super::local::tenants::{TENANTS_OF, TENANTS_OF_USER};
 use super::paging::{Found, Page, Paging};
 use super::values::network;
+use super::withdrawals::{banned, withdraw_after};
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::{JsonBody, Params};
 use crate::http::precondition::Precondition;
@@ -76,6 +77,7 @@ pub(super) struct AddedBan {
 }
 
 /// Bans on all nodes, in place of an earlier ban of the same value. Connected clients get 0x98 within a second.
+/// A ban of a client id or a user drops its delayed messages.
 #[utoipa::path(post, path = "/api/v1/bans", tag = "bans", params(Scoped, Precondition), request_body = BanOrder, responses((status = OK, body = AddedBan)))]
 pub(super) async fn add(
     Scoped(sources): Scoped,
@@ -108,14 +110,8 @@ pub(super) async fn add(
     let expires_at_ms = order.seconds.map(|secs| now_ms + secs * 1000);
     let mut ban = Ban::new(target, reason, created_at_ms, expires_at_ms);
     ban.namespace = sources.scope.namespace().map(str::to_owned);
-    match precondition {
-        Precondition::None => bans::add(&sources, &ban).await?,
-        _ => {
-            SET_BAN_IF
-                .ask_leader(&sources, &(ban.entry(), precondition))
-                .await?
-        }
-    }
+    let storing = store(sources.clone(), ban.clone(), precondition);
+    withdraw_after(&sources, banned(&sources, &ban.target), storing).await?;
     let missing_nodes = confirm(&sources, vec![ban.entry().into()], true).await;
     let ban = ban.into();
     Ok(Json(AddedBan {
@@ -123,6 +119,17 @@ pub(super) async fn add(
         missing_nodes,
         note,
     }))
+}
+
+async fn store(sources: Arc<Sources>, ban: Ban, precondition: Precondition) -> Result<(), Failure> {
+    match precondition {
+        Precondition::None => bans::add(&sources, &ban).await,
+        _ => {
+            SET_BAN_IF
+                .ask_leader(&sources, &(ban.entry(), precondition))
+                .await
+        }
+    }
 }
 
 /// A name may have white space at its ends, but that is mostly pasted by mistake.

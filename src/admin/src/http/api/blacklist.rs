@@ -11,6 +11,7 @@ use corqtt_shards::{Ban, BanTarget};
 use super::bans::check_reach;
 use super::local::bans::{self, CONFIRM_BAN, Change};
 use super::peers::Envelope;
+use super::withdrawals::{banned, withdraw_after};
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::PathParts;
 use crate::http::scoped::Scoped;
@@ -29,7 +30,7 @@ pub(super) async fn list(Scoped(sources): Scoped) -> Answer<BTreeSet<String>> {
     Ok(Json(ids.collect()))
 }
 
-/// Bans a client id on all nodes, and disconnects its client with 0x98.
+/// Bans a client id on all nodes, disconnects its client with 0x98, and drops its delayed messages.
 #[utoipa::path(post, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
 pub(super) async fn ban(
     Scoped(sources): Scoped,
@@ -88,13 +89,14 @@ async fn set(sources: &Arc<Sources>, id: &str, is_banned: bool) -> Result<(), Fa
     }
     if is_banned {
         check_reach(sources, &target).await?;
+        let (own, id) = (sources.clone(), id.to_owned());
+        let storing = async move { bans::set(&own, &id, true).await };
+        return withdraw_after(sources, banned(sources, &target), storing).await;
     }
-    bans::set(sources, id, is_banned).await?;
-    if !is_banned {
-        let entries = bans::lift(sources, &target).await?;
-        if !entries.is_empty() {
-            super::bans::confirm(sources, entries, is_banned).await;
-        }
+    bans::set(sources, id, false).await?;
+    let entries = bans::lift(sources, &target).await?;
+    if !entries.is_empty() {
+        super::bans::confirm(sources, entries, false).await;
     }
     Ok(())
 }

@@ -6,14 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::{Extension, Json};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use corqtt_metrics::delay_queues::Position;
 use corqtt_shards::delayed::Delay;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
-use super::local::delayed::{
-    CANCEL_DELAYED, CancelOrder, Criteria, DelayedMessage, LIST_DELAYED, Position,
-};
+use super::local::delayed::{CANCEL_DELAYED, CancelOrder, Criteria, DelayedMessage, LIST_DELAYED};
 use super::peers::members;
 use super::pruning::user_of;
 use super::values::check_filter;

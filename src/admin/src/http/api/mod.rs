@@ -56,6 +56,7 @@ mod topics;
 pub(crate) mod traces;
 mod values;
 mod webhooks;
+pub(crate) mod withdrawals;
 
 use std::sync::Arc;
 
@@ -255,4 +256,5 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &system::SYSTEM,
     &tenants::CHANGE_TENANT,
     &tenants::CHANGE_TENANT_IF,
+    &withdrawals::STAMP_DELAYED,
 ];
