@@ -971,10 +971,12 @@ dashboard:
   # file with lasting tokens, as lines NAME:ROLE:SHA-256-HEX
   # takes a path; default: none
   #tokens-file:
-  # true: callers on loopback always need a login; false: they may use most routes while MQTT is anonymous and
-  # on loopback; the Debian package may override it, see docs/install.md
+  # whether callers on loopback always need a login; the Debian package may override it, see docs/install.md
   # takes true or false; default: loopback may read the metrics, statistics, settings and nodes
   #require-login:
+  # whether callers on loopback may use most routes without a login, while MQTT is anonymous and on loopback
+  # takes true or false; default: true if require-login is written as false
+  #trust-loopback:
   # whether /metrics needs no login
   # takes true or false
   #public-metrics: false
