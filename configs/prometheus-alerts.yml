@@ -239,6 +239,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has dead letters; send them again or delete them"
+      - alert: CorqttDeadLettersHalfFull
+        expr: corqtt_dead_letters_used_ratio > 0.5
+        labels: {severity: critical}
+        annotations:
+          summary: "The dead letters of {{ $labels.output }} on {{ $labels.instance }} have {{ $value | humanizePercentage }} of their room; send them again or delete them before their queue stops"
       - alert: CorqttDeadLettersDropped
         expr: >-
           increase(corqtt_dead_letters_dropped_total[10m]) > 0
@@ -246,7 +251,7 @@ groups:
           unless last_over_time(corqtt_dead_letters_dropped_total[1h] offset 10m)
         labels: {severity: critical}
         annotations:
-          summary: "The dead letters of {{ $labels.instance }} are full, and drop their oldest; send them again or delete them"
+          summary: "The dead letters of an output with drop-oldest on {{ $labels.instance }} are full, and drop their oldest; send them again or delete them"
       # The value is the number of seconds that are left.
       - alert: CorqttOutputFills
         expr: (1 - (corqtt_output_used_ratio < 1)) / (deriv(corqtt_output_used_ratio[5m]) > 0) < 3600

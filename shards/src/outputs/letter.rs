@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A dead letter, and the list that keeps it.
 //!
-//! Each source, such as `bridge/hub` or `group/billing`, has a list for each tenant. A value is a [`DeadLetter`] in postcard, so the
-//! order and types of its fields belong to the format of spools.
+//! Each source, such as `bridge/hub` or `group/billing`, has two [lists](List) for each tenant. A value is a [`DeadLetter`] in postcard,
+//! so the order and types of its fields belong to the format of spools. In format 2, the expiry of a message that has one follows
+//! it as 8 bytes, which a reader of format 1 ignores.
 
 use std::fmt::Write;
 
@@ -10,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// How the sources of shared groups begin.
 pub const GROUP_SOURCE: &str = "group/";
+/// What the name of a list to retry begins with. A node of 0.7.0 keeps such a list as that of another source.
+const TO_RETRY: &str = "retry:";
 /// A source is a part of its spools' ids, whose length the store limits.
 const NAME_CHARS_MAX: usize = 100;
 
@@ -32,6 +35,9 @@ pub enum Content {
         qos: u8,
         retain: bool,
         properties: Vec<u8>,
+        /// In ms since 1970.
+        #[serde(skip)]
+        expires_at_ms: Option<u64>,
     },
     Event {
         client_id: String,
@@ -59,13 +65,21 @@ pub enum Content {
 impl DeadLetter {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_vec(self).expect("writing to a vector cannot fail")
+        let mut bytes = postcard::to_vec(self).expect("writing to a vector cannot fail");
+        if let Content::Message { expires_at_ms, .. } = self.content {
+            bytes.extend(expires_at_ms.into_iter().flat_map(u64::to_be_bytes));
+        }
+        bytes
     }
 
     /// `None` if the bytes have another format.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok()
+        let (mut letter, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        if let Content::Message { expires_at_ms, .. } = &mut letter.content {
+            *expires_at_ms = rest.first_chunk().copied().map(u64::from_be_bytes);
+        }
+        Some(letter)
     }
 
     /// Letters with the same key keep their order.
@@ -78,7 +92,37 @@ impl DeadLetter {
     }
 }
 
-/// `owner` is the namespace or the name of the letters' tenant, or empty.
+/// The name of a list of letters, in its parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct List<'a> {
+    pub source: &'a str,
+    /// The namespace or the name of the letters' tenant, or empty.
+    pub owner: &'a str,
+    /// The receiver has accepted nothing since it refused these letters, or has yet to get them once more.
+    pub is_to_retry: bool,
+}
+
+impl<'a> List<'a> {
+    #[must_use]
+    pub fn of(name: &'a str) -> Self {
+        let rest = name.strip_prefix(TO_RETRY);
+        let own = rest.unwrap_or(name);
+        let (source, owner) = own.split_once(' ').unwrap_or((own, ""));
+        Self {
+            source,
+            owner,
+            is_to_retry: rest.is_some(),
+        }
+    }
+
+    #[must_use]
+    pub fn name(self) -> String {
+        let prefix = if self.is_to_retry { TO_RETRY } else { "" };
+        prefix.to_owned() + &list_of(self.source, self.owner)
+    }
+}
+
+/// The name of the [`List`] whose letters come back only by command.
 #[must_use]
 pub fn list_of(source: &str, owner: &str) -> String {
     format!("{source} {owner}")
@@ -122,6 +166,26 @@ mod tests {
         };
         assert_eq!(letter.encode(), STORED);
         assert_eq!(DeadLetter::decode(STORED), Some(letter));
+    }
+
+    #[test]
+    fn a_message_to_retry_keeps_its_format() {
+        const FORMAT_1: &[u8] = b"\x07\x02no\x00\x01\x01t\x02\x01\x00\x02{}";
+        let stored = [FORMAT_1, b"\0\0\0\0\0\0\x01\x02"].concat();
+        for (bytes, expiry) in [(FORMAT_1, None), (&stored, Some(258))] {
+            let letter = DeadLetter::decode(bytes).expect("a letter");
+            assert!(
+                matches!(letter.content, Content::Message { qos: 2, expires_at_ms, .. } if expires_at_ms == expiry)
+            );
+            assert_eq!(letter.encode(), bytes);
+        }
+        let list = List {
+            source: "bridge/hub",
+            owner: "acme/1",
+            is_to_retry: true,
+        };
+        assert_eq!(List::of("retry:bridge/hub acme/1"), list);
+        assert_eq!(list.name(), "retry:bridge/hub acme/1");
     }
 
     #[test]

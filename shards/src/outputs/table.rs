@@ -11,10 +11,11 @@ use corqtt_port::paging::QueueUsage;
 use corqtt_session::QueueFull;
 
 use super::directory::Size;
+use super::letter_room::LetterRoom;
 use super::output::{Bounds, Output, OutputKind, Terms, UNLIMITED};
 use super::pressure::Pressure;
 
-/// The outputs divide this part of the room, and the dead letters get this one.
+/// The outputs divide this part of the room, and the dead letters of other sources get this one.
 const OUTPUTS_PART: u64 = 2;
 const DEAD_LETTERS_PART: u64 = 16;
 /// The queues in memory have this part of `memory-max` as their room.
@@ -123,6 +124,19 @@ impl Outputs {
         self.has_refusing_subscriber.load(Relaxed)
     }
 
+    /// The rooms of all dead letters, the common one last.
+    #[must_use]
+    pub fn letter_rooms(&self) -> Vec<LetterRoom> {
+        lock(&self.state).letter_rooms()
+    }
+
+    /// The room that a list of dead letters counts against.
+    #[must_use]
+    pub fn letter_room(&self, list: &str) -> LetterRoom {
+        let mut rooms = self.letter_rooms();
+        rooms.swap_remove(LetterRoom::position(&rooms, list))
+    }
+
     /// A number above all earlier ones of this process: the microseconds of `now_ms`, or a little more.
     pub fn next_stamp(&self, now_ms: u64) -> u64 {
         self.last_stamp.fetch_max(now_ms * 1000, Relaxed);
@@ -160,11 +174,8 @@ impl Outputs {
 
     fn divide(&self, state: &mut State) {
         (state.by_name).retain(|_, output| Arc::strong_count(output) > 1 || is_present(output));
-        let has_share = |output: &&Arc<Output>| {
-            output.terms().is_some()
-                && !matches!(output.kind(), OutputKind::DeadLetters | OutputKind::Events)
-        };
-        let shares = state.by_name.values().filter(has_share).count() as u64;
+        let letters = state.divide_letter_room();
+        let shares = letters.len() as u64 - 1;
         let (mut reserved, mut has_refusing) = (0, false);
         for output in state.by_name.values() {
             let (terms, kind) = (output.terms(), output.kind());
@@ -175,8 +186,15 @@ impl Outputs {
             let mut bounds = state
                 .room
                 .bounds(&terms.clone().unwrap_or_default(), kind, part);
+            let own = letters.iter().find(|own| Arc::ptr_eq(&own.output, output));
+            if let Some(own) = own.filter(|_| kind != OutputKind::DeadLetters) {
+                reserved += state.room.leave_to_letters(own, part, &mut bounds);
+            }
             if bounds.is_stored && terms.is_some() && (shares > 0 || output.size().bytes > 0) {
                 reserved += bounds.bytes;
+            }
+            if kind == OutputKind::DeadLetters {
+                bounds.bytes = letters.iter().map(|room| room.bytes_max).sum();
             }
             if terms.is_none() {
                 (bounds.bytes, bounds.count, bounds.queue_full) = (UNLIMITED, 0, QueueFull::Reject);
@@ -200,9 +218,48 @@ impl State {
             .or_insert_with_key(|name| Arc::new(Output::new(name.clone())))
             .clone()
     }
+
+    fn letter_rooms(&mut self) -> Vec<LetterRoom> {
+        let letters = self.get(OutputKind::DeadLetters.name());
+        LetterRoom::all(self.by_name.values(), &letters)
+    }
+
+    /// Gives the dead letters of each output their limit. Without a share, that is the limit of the common room.
+    fn divide_letter_room(&mut self) -> Vec<LetterRoom> {
+        let letters = self.get(OutputKind::DeadLetters.name());
+        let terms = letters.terms().unwrap_or_default();
+        let common = self.room.bounds(&terms, letters.kind(), DEAD_LETTERS_PART);
+        letters.set_letter_bytes_max(common.bytes);
+        let owners = Vec::from_iter(self.by_name.values().filter(|output| output.has_share()));
+        let share = self.room.share(OUTPUTS_PART * owners.len().max(1) as u64);
+        for output in owners {
+            output.set_letter_bytes_max(share.map_or(common.bytes, |share| share / 2));
+        }
+        self.letter_rooms()
+    }
 }
 
 impl Room {
+    /// One `part` of the room where the dead letters are; `None` without a limit.
+    fn share(&self, part: u64) -> Option<u64> {
+        let room = self.stored_bytes.unwrap_or(self.memory_bytes / MEMORY_PART);
+        (room > 0).then_some(room / part)
+    }
+
+    /// Takes an output's dead letters out of its share. Returns what they take of the store.
+    fn leave_to_letters(&self, letters: &LetterRoom, part: u64, bounds: &mut Bounds) -> u64 {
+        let (taken, is_stored) = (
+            letters.bytes.min(letters.bytes_max),
+            self.stored_bytes.is_some(),
+        );
+        if let Some(share) = self.share(part).filter(|_| bounds.is_stored == is_stored)
+            && share - taken < bounds.bytes
+        {
+            (bounds.bytes, bounds.is_limited_by_share) = (share - taken, true);
+        }
+        if is_stored { taken } else { 0 }
+    }
+
     /// For an output that gets one `part` of the room.
     fn bounds(&self, terms: &Terms, kind: OutputKind, part: u64) -> Bounds {
         let limits = match kind.subscribes() {

@@ -446,6 +446,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     if let Some(requests) = parts.peer_requests {
         tokio::spawn(peers::serve(sources.clone(), REQUESTS, requests));
         tokio::spawn(comparison::keep_comparing(sources.clone()));
+        tokio::spawn(http::api::retries::keep_forwarding(sources.clone()));
     }
     if let Some(Http {
         listeners,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use corqtt_codec::namespace::ALL_TENANTS;
-use corqtt_codec::{Message, ReasonCode, TopicName};
+use corqtt_codec::{Message, QoS, ReasonCode, TopicName};
 use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent};
-use corqtt_port::kernel::wall_ms;
+use corqtt_port::kernel::{boottime_ns, wall_ms};
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use futures_channel::oneshot;
 use futures_util::FutureExt;
@@ -27,7 +27,33 @@ pub(super) struct Letter {
 /// A dead letter on its way to the remote again.
 pub(super) struct Resend {
     pub(super) message: Message,
+    /// No operator has asked for it.
+    pub(super) is_retry: bool,
     pub(super) reply_to: oneshot::Sender<Result<(), NotResent>>,
+}
+
+/// The message of a letter to retry. A bridge's messages expire by the clock of its flows.
+pub(super) fn message_of(letter: &DeadLetter) -> Option<Message> {
+    let Content::Message {
+        topic,
+        qos,
+        retain,
+        properties,
+        expires_at_ms,
+        ..
+    } = &letter.content
+    else {
+        return None;
+    };
+    let by_boottime = |at_ms: u64| (at_ms + boottime_ns() / 1_000_000).saturating_sub(wall_ms());
+    Some(Message {
+        topic: topic.as_str().into(),
+        qos: QoS::from_bits(*qos).unwrap_or(QoS::AtLeastOnce),
+        retain: *retain,
+        properties: properties.clone().into(),
+        expires_at_ms: expires_at_ms.map(by_boottime),
+        payload: letter.payload.clone().into(),
+    })
 }
 
 /// Gives a letter that had no rule, and so has its source's topic, the topic that the present rules make of that.
@@ -106,6 +132,7 @@ impl Writer {
                     qos: message.qos.bits(),
                     retain: message.retain,
                     properties: message.properties.into(),
+                    expires_at_ms: None,
                 },
                 payload: message.payload.into(),
             };

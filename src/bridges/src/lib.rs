@@ -51,9 +51,11 @@ use std::time::Duration;
 use anyhow::Context;
 use corqtt_codec::Message;
 use corqtt_events::dead_letters::{DeadLetter, NotResent};
+use corqtt_events::healing::Receivers;
 use corqtt_port::locks::lock;
 use corqtt_shards::{BridgeRequest, Probe, SessionKind};
 use futures_channel::oneshot;
+use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -110,15 +112,16 @@ pub struct MqttBridges {
 
 impl MqttBridges {
     /// The bridges stand by until the broker has an id.
-    pub fn start(host: Host, settings: &Settings) -> anyhow::Result<Self> {
-        let bridges = Self {
+    pub fn start(host: Host, settings: &Settings) -> anyhow::Result<Arc<Self>> {
+        let bridges = Arc::new(Self {
             host: Arc::new(host),
             thread: OnceLock::new(),
             by_id: Mutex::default(),
             wanted: Mutex::new(Wanted::new(settings)),
             is_stopping: watch::Sender::new(false),
-        };
+        });
         bridges.apply(&lock(&bridges.wanted))?;
+        bridges.host.dead_letters.add_receivers(&bridges);
         Ok(bridges)
     }
 
@@ -252,30 +255,54 @@ impl MqttBridges {
     /// # Errors
     /// Why the remote may not have the message.
     pub async fn resend(&self, source: &str, message: Message) -> Result<(), NotResent> {
+        // before 5.0, that is how a remote refuses a message
+        let closed = "the remote has closed the connection, or has not answered";
+        let answer = self.send(source, message, false).await;
+        answer.unwrap_or_else(|| Err(NotResent::Refused(closed.to_owned())))
+    }
+
+    /// Whether this node runs the bridge or the sink of a source of dead letters.
+    pub fn runs(&self, source: &str) -> bool {
+        let bridge = self.of_source(source);
+        bridge.is_some_and(|bridge| bridge.report.borrow().state != BridgeState::Standby)
+    }
+
+    /// `None`: there is no answer.
+    async fn send(
+        &self,
+        source: &str,
+        message: Message,
+        is_retry: bool,
+    ) -> Option<Result<(), NotResent>> {
         let (kind, _) = source.split_once('/').unwrap_or_default();
-        let is_down = || NotResent::Unavailable(format!("the {kind} is not connected"));
-        let mut all = self.all().into_iter();
-        let bridge = all.find(|bridge| source == bridge.report.borrow().source());
-        let bridge = bridge.ok_or_else(is_down)?;
+        let down = Err(NotResent::Unavailable(format!(
+            "the {kind} is not connected"
+        )));
+        let Some(bridge) = self.of_source(source) else {
+            return Some(down);
+        };
         // the letter before this one may have cost the connection
         let mut report = bridge.report.subscribe();
         let connected = report.wait_for(|report| report.state == BridgeState::Connected);
         if !matches!(timeout(RECONNECT_MAX, connected).await, Ok(Ok(_))) {
-            return Err(is_down());
+            return Some(down);
         }
         let (reply_to, answer) = oneshot::channel();
+        let resend = Resend {
+            message,
+            is_retry,
+            reply_to,
+        };
         let answered = async {
-            bridge
-                .resends
-                .send(Resend { message, reply_to })
-                .await
-                .ok()?;
+            bridge.resends.send(resend).await.ok()?;
             answer.await.ok()
         };
-        let answer = timeout(RESEND_MAX, answered).await.ok().flatten();
-        // before 5.0, that is how a remote refuses a message
-        let closed = "the remote has closed the connection, or has not answered";
-        answer.unwrap_or_else(|| Err(NotResent::Refused(closed.to_owned())))
+        timeout(RESEND_MAX, answered).await.ok().flatten()
+    }
+
+    fn of_source(&self, source: &str) -> Option<Bridge> {
+        let mut all = self.all().into_iter();
+        all.find(|bridge| source == bridge.report.borrow().source())
     }
 
     /// Precedes the resending of a dead letter, which may have been set aside before a rule gave it its topic.
@@ -368,6 +395,21 @@ impl MqttBridges {
 
     fn all(&self) -> Vec<Bridge> {
         lock(&self.by_id).values().cloned().collect()
+    }
+}
+
+impl Receivers for MqttBridges {
+    fn retry<'a>(
+        &'a self,
+        source: &'a str,
+        letter: &'a DeadLetter,
+    ) -> BoxFuture<'a, Option<Result<(), NotResent>>> {
+        Box::pin(async move {
+            let message = letters::message_of(letter).filter(|_| self.runs(source))?;
+            let is_silent = || Err(NotResent::Unavailable("there is no answer".to_owned()));
+            let answer = self.send(source, message, true).await;
+            Some(answer.unwrap_or_else(is_silent))
+        })
     }
 }
 

@@ -362,13 +362,13 @@ impl<'a> Relay<'a> {
         match self.scout.poll() {
             None => {}
             Some(Finding::Accepted) => flow.judge_later_acceptance(),
-            Some(Finding::Candidate(Resend { message, reply_to })) => {
+            Some(Finding::Candidate(resend)) => {
                 let has_seen = |message: &_| {
                     (remote.broker_id.as_ref()).is_some_and(|id| mapping.came_through(message, id))
                 };
-                let mapped = mapping.apply_to_queued(message, now_ms).ok();
+                let mapped = mapping.apply_to_queued(resend.message, now_ms).ok();
                 let mapped = mapped.filter(|message| !has_seen(message));
-                remote.resend = mapped.map(|message| Resend { message, reply_to });
+                remote.resend = mapped.map(|message| Resend { message, ..resend });
             }
         }
     }

@@ -105,6 +105,7 @@ impl Remote {
         let Some(Resend {
             mut message,
             reply_to,
+            ..
         }) = self.resend.take()
         else {
             return;

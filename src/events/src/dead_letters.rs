@@ -1,43 +1,78 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A node's dead letters: messages and events that a remote has refused, while it took others.
+//! A node's dead letters: messages and events that their receivers have refused.
 //!
-//! Each source has a [list](crate::lists) for each tenant. The shards append the letters of shared groups themselves. In the file of a
-//! release before 0.7.0, the list is the source and the namespace follows the letter.
+//! Each source has two [lists](List) for each tenant, which operators see as one. The shards append the letters of shared groups
+//! themselves. In the file of a release before 0.7.0, the list is the source and the namespace follows the letter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
+use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use corqtt_codec::namespace;
+use corqtt_port::kernel::wall_ms;
 use corqtt_port::locks::lock;
 use corqtt_settings::EventSettings;
+use corqtt_shards::NodeState;
 pub use corqtt_shards::outputs::Size;
-use corqtt_shards::outputs::letter::list_of;
 pub use corqtt_shards::outputs::letter::{Content, DeadLetter};
-use corqtt_shards::outputs::{OutputKind, Terms};
+use corqtt_shards::outputs::letter::{List, list_of};
+use corqtt_shards::outputs::{LetterRoom, OutputKind, Outputs, Terms};
 use corqtt_shards::tenants::{TenantState, Tenants};
-use corqtt_shards::{NodeState, QueueFull};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 
-use crate::lists::{ALL, Lists};
+use crate::healing::Receivers;
+use crate::lists::{ALL, Lists, Value};
 use crate::migration::ListsFile;
-use crate::spools::{NotStored, Spools};
+use crate::spools::Spools;
 use crate::throttle::Throttle;
 
 /// The reason for a message or event that waited while the `tenant` of its receiver was changed.
 pub const OTHER_TENANT: &str =
     "the receiver is now another tenant's; give it its former tenant to send this";
-/// The time between two attempts to write to a full store.
+const STORE_FULL: &str = "the store takes nothing now";
+/// The time between two attempts to store letters without room.
 const STORE_RETRY: Duration = Duration::from_secs(2);
 /// How long a start waits for the letters of an earlier release.
 const MIGRATION_MAX: Duration = Duration::from_secs(5);
-/// Full letters free this part of their room beyond what is needed, so that few letters cost a second commit.
+/// Letters that drop free this part of their room beyond what is needed, so that few letters cost a second commit.
 const FREED_PART: u64 = 64;
 const WATCH_PERIOD: Duration = Duration::from_secs(5);
 const TRIM_PERIOD: Duration = Duration::from_millis(500);
 const PAGE_BYTES: u64 = 4 << 20;
+/// How long retries leave a source to an operator's command, which sends for 5 s between two of its steps here.
+const COMMAND_TIME: Duration = Duration::from_secs(6);
+/// Beyond so many sources, their activity is forgotten, which only delays retries.
+const ACTIVITIES_MAX: usize = 4096;
+
+/// A message to set aside.
+#[derive(Clone, Debug)]
+pub struct NewLetter {
+    /// Its `at_ms` is the time of the refusal, which later acceptances are compared with.
+    pub letter: DeadLetter,
+    /// The name or the namespace of its tenant.
+    pub tenant: Option<String>,
+    /// The receiver has refused it, so it is [tried again](crate::healing). Otherwise it comes back only by command.
+    pub is_retried: bool,
+}
+
+/// Only the first `stored` letters are stored. The other messages stay in their queue, as after a failure.
+#[derive(Clone, Copy, Debug)]
+pub struct NoRoom {
+    pub stored: usize,
+    is_store_full: bool,
+}
+
+impl fmt::Display for NoRoom {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.is_store_full {
+            true => "a refused message waits, since the store takes no dead letter now; check the store and its free space",
+            false => "a refused message waits, since its dead letters have no room; send them again or delete them with corqtt ctl dead-letters",
+        })
+    }
+}
 
 /// Why a dead letter that was sent again stays.
 #[derive(Debug)]
@@ -70,13 +105,20 @@ impl Owner {
 #[derive(Debug)]
 pub struct DeadLetters {
     lists: Lists,
+    outputs: Arc<Outputs>,
     /// What a release before 0.7.0 has left. Without a store it keeps each letter until that is removed.
     old: Option<ListsFile>,
     is_migrated: watch::Sender<bool>,
     trouble: Mutex<Trouble>,
     node_state: OnceLock<Arc<NodeState>>,
-    /// Held from making room to the append, so that two writers do not take the same room.
+    /// Held from the look at the room to the append, so that two writers do not take the same room.
     writing: tokio::sync::Mutex<()>,
+    /// Written while letters change their list, and are in both. Readers and removals wait for that.
+    moving: RwLock<()>,
+    /// The sizes of the lists before that move.
+    sizes_before_move: Mutex<Option<BTreeMap<Arc<str>, Size>>>,
+    activities: Mutex<BTreeMap<String, Activity>>,
+    receivers: Mutex<Vec<Weak<dyn Receivers>>>,
 }
 
 #[derive(Debug, Default)]
@@ -85,6 +127,13 @@ struct Trouble {
     error: Option<String>,
     errors: Throttle,
     drops: Throttle,
+}
+
+/// What has last happened to a source.
+#[derive(Clone, Copy, Debug, Default)]
+struct Activity {
+    accepted_ms: u64,
+    commanded_at: Option<Instant>,
 }
 
 impl DeadLetters {
@@ -96,7 +145,6 @@ impl DeadLetters {
             Some(settings.dead_letter_bytes),
         );
         let terms = Terms {
-            queue_full: Some(QueueFull::DropOldest),
             stored_bytes_max: bytes_max,
             memory_bytes_max: bytes_max,
             ..Terms::default()
@@ -108,12 +156,17 @@ impl DeadLetters {
         let path = settings.directory.join("dead-letters.redb");
         let old = ListsFile::open(&path, ["the file of dead letters", "events.path"])?;
         Ok(Arc::new(Self {
+            outputs: spools.outputs().clone(),
             lists: Lists::new(spools, output),
             is_migrated: watch::Sender::new(old.is_none()),
             old,
             trouble: Mutex::default(),
             node_state: OnceLock::new(),
             writing: tokio::sync::Mutex::default(),
+            moving: RwLock::default(),
+            sizes_before_move: Mutex::default(),
+            activities: Mutex::default(),
+            receivers: Mutex::default(),
         }))
     }
 
@@ -175,7 +228,7 @@ impl DeadLetters {
             .sum()
     }
 
-    /// The letters that had no room, since the start.
+    /// The letters that have made room in an output that drops, since the start.
     pub fn dropped(&self) -> u64 {
         self.lists.output().dropped()
     }
@@ -185,23 +238,82 @@ impl DeadLetters {
         lock(&self.trouble).error.clone()
     }
 
-    /// Returns when the letters are durable, or are counted as dropped. Each comes with the name or the namespace of its
-    /// tenant, if it has one.
-    pub async fn put(self: Arc<Self>, source: String, letters: Vec<(DeadLetter, Option<String>)>) {
-        let encode = |(letter, tenant): (DeadLetter, Option<String>)| {
-            let namespace = |tenant: String| {
-                let record = self.tenants().and_then(|all| all.record(&tenant));
-                record.map_or(tenant, |record| record.namespace())
-            };
-            (
-                list_of(&source, &tenant.map(namespace).unwrap_or_default()),
-                letter.encode(),
-            )
+    /// The rooms of the outputs' letters, and last the common one.
+    pub fn rooms(&self) -> Vec<LetterRoom> {
+        self.outputs.letter_rooms()
+    }
+
+    /// Returns when the letters are durable. They cost one commit together.
+    ///
+    /// # Errors
+    /// Some have no room.
+    pub async fn set_aside(&self, source: &str, letters: Vec<NewLetter>) -> Result<(), NoRoom> {
+        let Some(first) = letters.first().map(|first| self.list_for(source, first)) else {
+            return Ok(());
         };
-        let values = Vec::from_iter(letters.into_iter().map(encode));
-        while !self.record_outcome(self.write(&values).await) {
+        self.await_migration().await;
+        let _writing = self.writing.lock().await;
+        let (mut room, mut values) = (self.outputs.letter_room(&first), Vec::new());
+        let before = room.bytes;
+        for letter in &letters {
+            let value = letter.letter.encode();
+            let bytes = self.lists.weight(&value);
+            if !room.drops() && !room.takes(bytes) {
+                break;
+            }
+            room.bytes += bytes;
+            values.push((self.list_for(source, letter), value));
+        }
+        let is_store_full = self.lists.append(&values).await.is_err();
+        self.record_outcome(is_store_full);
+        if room.drops() {
+            // letters above a lowered limit stay, so no more go than the new ones need
+            self.drop_oldest(&first, room.bytes - before).await;
+        }
+        let stored = if is_store_full { 0 } else { values.len() };
+        match stored == letters.len() {
+            true => Ok(()),
+            false => Err(NoRoom {
+                stored,
+                is_store_full,
+            }),
+        }
+    }
+
+    /// As [`Self::set_aside`] for letters that are not retried, each with its tenant. Waits for room.
+    pub async fn put(self: Arc<Self>, source: String, letters: Vec<(DeadLetter, Option<String>)>) {
+        let mut letters = Vec::from_iter(letters.into_iter().map(|(letter, tenant)| NewLetter {
+            letter,
+            tenant,
+            is_retried: false,
+        }));
+        while let Err(NoRoom { stored, .. }) = self.set_aside(&source, letters.clone()).await {
+            letters.drain(..stored);
             tokio::time::sleep(STORE_RETRY).await;
         }
+    }
+
+    /// The source's receiver has accepted something, so what it has refused until now is sent once more.
+    pub fn note_acceptance(&self, source: &str) {
+        self.change_activity(source, |activity| activity.accepted_ms = wall_ms());
+    }
+
+    /// When this node last saw that (ms since 1970), or 0.
+    pub fn accepted_ms(&self, source: &str) -> u64 {
+        self.activity(source).accepted_ms
+    }
+
+    /// An operator sends or deletes the source's letters, so retries pause, and none is sent by both.
+    pub fn note_command(&self, source: &str) {
+        self.change_activity(source, |activity| {
+            activity.commanded_at = Some(Instant::now());
+        });
+    }
+
+    /// Retries use `receivers` while they live, after those that were added before.
+    pub fn add_receivers(&self, receivers: &Arc<impl Receivers + 'static>) {
+        let receivers = Arc::downgrade(receivers);
+        lock(&self.receivers).push(receivers);
     }
 
     /// No letter that the source has now has a higher id.
@@ -222,19 +334,9 @@ impl DeadLetters {
         owner: Option<Owner>,
         count: u64,
     ) -> anyhow::Result<Vec<(u64, DeadLetter)>> {
-        let most = Size {
-            count,
-            bytes: PAGE_BYTES,
-        };
-        let values = self
-            .lists
-            .read(&self.lists_of(&source, owner.as_ref()), ids, most)
-            .await?;
-        values
-            .iter()
-            .map(|value| Some((value.id, DeadLetter::decode(value.bytes())?)))
-            .collect::<Option<_>>()
-            .context("a dead letter cannot be read")
+        let lists = |letters: &Self| letters.lists_of(&source, owner.as_ref());
+        let letters = self.read_lists(lists, ids, count).await?.into_iter();
+        Ok(letters.map(|(value, letter)| (value.id, letter)).collect())
     }
 
     /// Returns how many there were.
@@ -244,8 +346,9 @@ impl DeadLetters {
         ids: RangeInclusive<u64>,
         owner: Option<Owner>,
     ) -> anyhow::Result<u64> {
-        let lists = self.lists_of(&source, owner.as_ref());
-        let count = self.remove_from(&source, &lists, ids, u64::MAX).await?;
+        self.note_command(&source);
+        let selects = |name: &str| owner.as_ref().is_none_or(|owner| owner.has(name));
+        let count = self.remove_from(&source, selects, ids, u64::MAX).await?;
         anyhow::ensure!(
             count == 0 || self.lists.commit().await,
             "the store has not confirmed that they are gone; look again"
@@ -256,9 +359,9 @@ impl DeadLetters {
     /// Removes the letters of deleted tenants.
     pub async fn remove_deleted(self: Arc<Self>) -> anyhow::Result<()> {
         for list in self.lists.sizes().into_keys() {
-            let (source, owner) = split(&list);
+            let List { source, owner, .. } = List::of(&list);
             if self.is_deleted(owner) {
-                self.remove_from(source, std::slice::from_ref(&list), ALL, u64::MAX)
+                self.remove_from(source, |own| own == owner, ALL, u64::MAX)
                     .await?;
             }
         }
@@ -274,21 +377,18 @@ impl DeadLetters {
         }
     }
 
-    /// Never returns. Makes room for the letters that the shards have appended.
+    /// Never returns. Makes room for the jobs that the shards have appended, in the groups that drop.
     pub async fn watch_room(self: Arc<Self>) {
-        self.await_migration().await;
-        let output = self.lists.output();
-        let mut known = output.size().bytes;
         loop {
             tokio::time::sleep(TRIM_PERIOD).await;
-            let _writing = self.writing.lock().await;
-            let bytes = output.size().bytes;
-            let excess = bytes.saturating_sub(output.bytes_max().unwrap_or(u64::MAX));
-            let excess = excess.min(bytes.saturating_sub(known));
-            if excess > 0 {
-                self.drop_oldest(excess).await;
+            for room in self.rooms() {
+                if let Some((list, _)) = room.lists.first()
+                    && room.output.kind() == OutputKind::Group
+                    && room.drops()
+                {
+                    self.drop_oldest(list, u64::MAX).await;
+                }
             }
-            known = output.size().bytes.min(bytes);
         }
     }
 
@@ -307,11 +407,11 @@ impl DeadLetters {
     }
 
     fn sizes_where(&self, selects: impl Fn(&str, &str) -> bool) -> BTreeMap<String, Size> {
-        let mut sizes = BTreeMap::<String, Size>::new();
-        for (list, size) in self.lists.sizes() {
-            let (source, owner) = split(&list);
+        let (before_move, mut sizes) = (lock(&self.sizes_before_move), BTreeMap::new());
+        for (list, size) in before_move.clone().unwrap_or_else(|| self.lists.sizes()) {
+            let List { source, owner, .. } = List::of(&list);
             if selects(source, owner) {
-                let sum = sizes.entry(source.to_owned()).or_default();
+                let sum: &mut Size = sizes.entry(source.to_owned()).or_default();
                 *sum = [*sum, size].into_iter().sum();
             }
         }
@@ -319,13 +419,59 @@ impl DeadLetters {
     }
 
     fn lists_of(&self, source: &str, owner: Option<&Owner>) -> Vec<Arc<str>> {
-        let is_selected =
-            |(own, name): (&str, &str)| own == source && owner.is_none_or(|owner| owner.has(name));
-        self.lists
-            .sizes()
-            .into_keys()
-            .filter(|list| is_selected(split(list)))
-            .collect()
+        self.lists_where(|list| {
+            list.source == source && owner.is_none_or(|owner| owner.has(list.owner))
+        })
+    }
+
+    fn lists_where(&self, selects: impl Fn(List<'_>) -> bool) -> Vec<Arc<str>> {
+        let lists = self.lists.sizes().into_keys();
+        lists.filter(|list| selects(List::of(list))).collect()
+    }
+
+    fn list_for(&self, source: &str, letter: &NewLetter) -> String {
+        let tenant = letter.tenant.as_deref().unwrap_or_default();
+        let record = self.tenants().and_then(|all| all.record(tenant));
+        let namespace = record.map(|record| record.namespace());
+        let list = List {
+            source,
+            owner: namespace.as_deref().unwrap_or(tenant),
+            is_to_retry: letter.is_retried,
+        };
+        list.name()
+    }
+
+    async fn read_lists(
+        &self,
+        lists: impl FnOnce(&Self) -> Vec<Arc<str>>,
+        ids: RangeInclusive<u64>,
+        count: u64,
+    ) -> anyhow::Result<Vec<(Value, DeadLetter)>> {
+        let most = Size {
+            count,
+            bytes: PAGE_BYTES,
+        };
+        let _settled = self.moving.read().await;
+        let values = self.lists.read(&lists(self), ids, most).await?;
+        let decode = |value: Value| DeadLetter::decode(value.bytes()).map(|letter| (value, letter));
+        let letters = values.into_iter().map(decode).collect::<Option<_>>();
+        letters.context("a dead letter cannot be read")
+    }
+
+    fn activity(&self, source: &str) -> Activity {
+        let activities = lock(&self.activities);
+        activities.get(source).copied().unwrap_or_default()
+    }
+
+    fn change_activity(&self, source: &str, change: impl FnOnce(&mut Activity)) {
+        let mut activities = lock(&self.activities);
+        if let Some(activity) = activities.get_mut(source) {
+            return change(activity);
+        }
+        if activities.len() >= ACTIVITIES_MAX {
+            activities.clear();
+        }
+        change(activities.entry(source.to_owned()).or_default());
     }
 
     /// New letters have higher ids, and a spool takes ids only in their order.
@@ -337,59 +483,39 @@ impl DeadLetters {
             .await;
     }
 
-    async fn write(&self, mut values: &[(String, Vec<u8>)]) -> Result<(), NotStored> {
-        self.await_migration().await;
-        let (_writing, count, output) =
-            (self.writing.lock().await, values.len(), self.lists.output());
-        let bytes_max = output.bytes_max().unwrap_or(u64::MAX);
-        let mut bytes: u64 = values.iter().map(|(_, value)| value.len() as u64).sum();
-        while bytes > bytes_max
-            && let Some((_, oldest)) = values.split_off_first()
-        {
-            bytes -= oldest.len() as u64;
-        }
-        // letters above a lowered limit stay, so no more go than the new ones need
-        let excess = (output.size().bytes + bytes)
-            .saturating_sub(bytes_max)
-            .min(bytes);
-        self.drop_oldest(excess).await;
-        self.lists.append(values).await?;
-        self.count_dropped((count - values.len()) as u64);
-        Ok(())
-    }
-
-    async fn drop_oldest(&self, bytes: u64) {
-        let output = self.lists.output();
-        let bytes_max = output.bytes_max().unwrap_or(u64::MAX);
-        let kept_max = output.size().bytes.saturating_sub(bytes);
-        // the longest list pays, so that a flood does not cost other sources and tenants their letters
-        while let Some(due @ 1..) = output.size().bytes.checked_sub(kept_max)
-            && let Some((list, _)) = self
-                .lists
-                .sizes()
-                .into_iter()
-                .max_by_key(|(_, size)| size.bytes)
+    /// Brings the room of a list down to its limit, but by no more than about `bytes`.
+    async fn drop_oldest(&self, list: &str, bytes: u64) {
+        let mut room = self.outputs.letter_room(list);
+        let kept_max = room.bytes.saturating_sub(bytes).max(room.bytes_max);
+        // the longest list pays, so that a flood does not cost other topics and tenants their letters
+        while let Some(due @ 1..) = room.bytes.checked_sub(kept_max)
+            && let Some((longest, _)) = room.lists.iter().max_by_key(|(_, bytes)| *bytes)
+            && let List { source, owner, .. } = List::of(longest)
             && let Ok(dropped @ 1..) = self
                 .remove_from(
-                    split(&list).0,
-                    std::slice::from_ref(&list),
+                    source,
+                    |own| own == owner,
                     ALL,
-                    due + bytes_max / FREED_PART,
+                    due + room.bytes_max / FREED_PART,
                 )
                 .await
         {
             self.count_dropped(dropped);
+            room = self.outputs.letter_room(list);
         }
     }
 
+    /// Removes from the lists of the owners that `selects` wants.
     async fn remove_from(
         &self,
         source: &str,
-        lists: &[Arc<str>],
+        selects: impl Fn(&str) -> bool,
         ids: RangeInclusive<u64>,
         bytes: u64,
     ) -> anyhow::Result<u64> {
-        let removed = self.lists.remove(lists, ids, bytes).await?;
+        let _settled = self.moving.read().await;
+        let lists = self.lists_where(|list| list.source == source && selects(list.owner));
+        let removed = self.lists.remove(&lists, ids, bytes).await?;
         if let Some(old) = self
             .old
             .as_ref()
@@ -401,31 +527,101 @@ impl DeadLetters {
         Ok(removed.len() as u64)
     }
 
-    /// Returns whether the letters are stored.
-    fn record_outcome(&self, outcome: Result<(), NotStored>) -> bool {
+    fn record_outcome(&self, is_store_full: bool) {
         let mut trouble = lock(&self.trouble);
-        trouble.error = outcome
-            .is_err()
-            .then(|| "the store takes nothing now".to_owned());
-        if outcome.is_err() && trouble.errors.is_due() {
+        trouble.error = is_store_full.then(|| STORE_FULL.to_owned());
+        if is_store_full && trouble.errors.is_due() {
             log::error!(
                 "dead letters cannot be written, and their source waits; check the store and its free space"
             );
         }
-        outcome.is_ok()
     }
 
     fn count_dropped(&self, count: u64) {
         self.lists.output().count_dropped(count);
         if count > 0 && lock(&self.trouble).drops.is_due() {
-            log::error!(total = self.dropped(); "dead letters are dropped; send them again or delete them, or raise events.dead-letter-bytes");
+            log::error!(total = self.dropped(); "dead letters are dropped, since their output has drop-oldest; send them again or delete them");
         }
     }
 }
 
-/// A list's source, and the namespace or the name of its tenant, which is empty if it has none.
-fn split(list: &str) -> (&str, &str) {
-    list.split_once(' ').unwrap_or((list, ""))
+/// What [retries](crate::healing) need.
+impl DeadLetters {
+    pub(crate) fn on_growth(&self, wake: impl Fn() + Send + 'static) {
+        self.lists.output().on_growth(wake);
+    }
+
+    pub(crate) fn receivers(&self) -> Vec<Arc<dyn Receivers>> {
+        let all = lock(&self.receivers);
+        all.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(crate) fn is_commanded(&self, source: &str) -> bool {
+        let commanded_at = self.activity(source).commanded_at;
+        commanded_at.is_some_and(|at| at.elapsed() < COMMAND_TIME)
+    }
+
+    pub(crate) fn sources_to_retry(&self) -> BTreeSet<String> {
+        let lists = self.lists_where(|list| list.is_to_retry);
+        BTreeSet::from_iter(lists.iter().map(|list| List::of(list).source.to_owned()))
+    }
+
+    /// `None`: the source has no letter to retry.
+    pub(crate) fn last_id_to_retry(&self, source: &str) -> Option<u64> {
+        let lists = self.lists_to_retry(source);
+        (lists.iter().filter_map(|list| self.lists.last_id(list))).max()
+    }
+
+    pub(crate) async fn read_to_retry(
+        &self,
+        source: &str,
+        first_id: u64,
+        count: u64,
+    ) -> anyhow::Result<Vec<(Value, DeadLetter)>> {
+        let lists = |letters: &Self| letters.lists_to_retry(source);
+        self.read_lists(lists, first_id..=u64::MAX, count).await
+    }
+
+    /// Deletes the `accepted` letters, and leaves the `refused` ones to the operator. Both ascend.
+    pub(crate) async fn end_retries(
+        &self,
+        source: &str,
+        accepted: &[Value],
+        refused: &[Value],
+    ) -> anyhow::Result<()> {
+        let lists = self.lists_to_retry(source);
+        for list in &lists {
+            self.lists.remove_each(list, accepted).await?;
+        }
+        if refused.is_empty() {
+            return Ok(());
+        }
+        self.await_migration().await;
+        let _writing = self.writing.lock().await;
+        let _moving = self.moving.write().await;
+        *lock(&self.sizes_before_move) = Some(self.lists.sizes());
+        let moved = self.move_refused(&lists, refused).await;
+        *lock(&self.sizes_before_move) = None;
+        moved
+    }
+
+    /// A crash between the two steps leaves a letter in both lists.
+    async fn move_refused(&self, lists: &[Arc<str>], refused: &[Value]) -> anyhow::Result<()> {
+        for list in lists {
+            let own = Vec::from_iter(refused.iter().filter(|value| value.list == *list));
+            // an operator may have deleted some meanwhile
+            let present = self.lists.present(list, &own).await?;
+            let List { source, owner, .. } = List::of(list);
+            let copied = self.lists.copy(&present, &list_of(source, owner)).await;
+            copied.map_err(|_| anyhow!(STORE_FULL))?;
+            self.lists.remove_each(list, refused).await?;
+        }
+        Ok(())
+    }
+
+    fn lists_to_retry(&self, source: &str) -> Vec<Arc<str>> {
+        self.lists_where(|list| list.is_to_retry && list.source == source)
+    }
 }
 
 /// The list and the value of a letter in the form of a release before 0.7.0.
@@ -449,10 +645,10 @@ mod tests {
         let owned = [FORMAT_1, b"acme/0000000000002a"].concat();
         let (list, value) = from_old("webhook/a", owned);
         assert_eq!(
-            (split(&list), &*value),
-            (("webhook/a", "acme/0000000000002a"), FORMAT_1)
+            (&*list, &*value),
+            ("webhook/a acme/0000000000002a", FORMAT_1)
         );
-        assert_eq!(split(&from_old("webhook/a", value).0), ("webhook/a", ""));
+        assert_eq!(from_old("webhook/a", value).0, "webhook/a ");
         assert_eq!(
             DeadLetter::decode(FORMAT_1).expect("a letter").encode(),
             FORMAT_1

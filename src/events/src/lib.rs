@@ -19,6 +19,7 @@ pub mod dead_letters;
 pub mod delivery;
 mod file;
 pub mod growth;
+pub mod healing;
 mod hook;
 mod intake;
 mod json;
@@ -109,8 +110,10 @@ impl Events {
             [TOPICS, HOOK].map(|name| (name.to_owned(), terms.clone())),
         );
         let (intake, inputs) = Intake::new(Status::new(Metrics::new(outputs.get(TOPICS), true)));
+        let dead_letters = DeadLetters::open(&settings.events, spools.clone())?;
+        dead_letters.add_receivers(&intake.status);
         Ok(Self {
-            dead_letters: DeadLetters::open(&settings.events, spools.clone())?,
+            dead_letters,
             spools,
             intake: Arc::new(intake),
             inputs: Some(inputs),
@@ -250,7 +253,10 @@ impl Events {
             self.dead_letters.clone(),
         );
         move || {
-            dead_letters.migrate();
+            dead_letters.clone().migrate();
+            if let Err(error) = healing::start(dead_letters) {
+                log::error!(error:% = error; "refused messages are sent again only by command until the next start");
+            }
             intake.send(Input::Open(shard_of));
             orders.send_modify(|orders| orders.is_open = true);
         }

@@ -28,6 +28,7 @@ const STEP: Size = Size {
 #[derive(Debug)]
 pub(crate) struct Value {
     pub(crate) id: u64,
+    pub(crate) list: Arc<str>,
     message: Arc<Message>,
     spool: Arc<Spool>,
 }
@@ -35,6 +36,11 @@ pub(crate) struct Value {
 impl Value {
     pub(crate) fn bytes(&self) -> &bytes::Bytes {
         &self.message.payload
+    }
+
+    /// Spools that have come from several nodes may have one id twice.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        self.id == other.id && self.spool.id == other.spool.id
     }
 }
 
@@ -71,6 +77,11 @@ impl Lists {
         })
     }
 
+    /// What a value adds to the size of its list.
+    pub(crate) fn weight(&self, value: &[u8]) -> u64 {
+        self.output.weight(list_message(&[]).size() + value.len())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.output
             .with_lanes(Layout::List, |lanes| lanes.next().is_none())
@@ -99,6 +110,23 @@ impl Lists {
         .await
     }
 
+    /// Appends values of another list, which ascend. They keep their ids unless the list has later ones.
+    pub(crate) async fn copy(&self, values: &[&Value], list: &str) -> Result<(), NotStored> {
+        let first_id = values.first().map(|first| first.id);
+        if self.last_id(list) < first_id {
+            let numbered = values
+                .iter()
+                .map(|value| (list, value.id, &**value.bytes()));
+            return self.insert(numbered.collect()).await;
+        }
+        let copies = Vec::from_iter(
+            values
+                .iter()
+                .map(|value| (list.to_owned(), value.bytes().to_vec())),
+        );
+        self.append(&copies).await
+    }
+
     /// As [`Self::append`], for values that have ids already. Those of one list must ascend.
     pub(crate) async fn insert(&self, values: Vec<(&str, u64, &[u8])>) -> Result<(), NotStored> {
         let mut by_list = BTreeMap::<_, Vec<_>>::new();
@@ -122,18 +150,25 @@ impl Lists {
         ids: RangeInclusive<u64>,
         most: Size,
     ) -> anyhow::Result<Vec<Value>> {
-        let mut spools = Vec::from_iter(lists.iter().flat_map(|list| self.spools_of(list)));
-        spools.sort_by_key(|spool| spool.first_seq);
+        let mut spools = Vec::new();
+        for list in lists {
+            spools.extend(self.spools_of(list).into_iter().map(|spool| (list, spool)));
+        }
+        spools.sort_by_key(|(_, spool)| spool.first_seq);
         let (mut values, mut last_id) = (Vec::new(), *ids.end());
-        for spool in spools {
+        for (list, spool) in spools {
             let (spool, mut from) = (Arc::new(spool), *ids.start());
             while from.max(spool.first_seq) <= last_id.min(spool.last_seq) {
                 let read = self.spools.read(&spool, from, true).await;
                 let (messages, next) =
                     read.context("they are moving to another node; try again")?;
                 for (id, message) in messages.into_iter().filter(|(id, _)| *id <= last_id) {
-                    let spool = spool.clone();
-                    values.push(Value { id, message, spool });
+                    values.push(Value {
+                        id,
+                        list: list.clone(),
+                        message,
+                        spool: spool.clone(),
+                    });
                 }
                 last_id = keep_first(&mut values, most).unwrap_or(last_id);
                 from = next;
@@ -188,16 +223,38 @@ impl Lists {
             values.retain(|value| {
                 let later = &done[done.partition_point(|done| done.id < value.id)..];
                 let mut same = later.iter().take_while(|done| done.id == value.id);
-                same.any(|done| done.spool.id == value.spool.id)
+                same.any(|done| done.is(value))
             });
             self.remove_present(values).await;
         }
     }
 
+    /// Those of a list's `values`, which ascend, that are still there.
+    pub(crate) async fn present<'a>(
+        &self,
+        list: &Arc<str>,
+        values: &[&'a Value],
+    ) -> anyhow::Result<Vec<&'a Value>> {
+        let (Some(first), Some(last)) = (values.first(), values.last()) else {
+            return Ok(Vec::new());
+        };
+        let all = Size {
+            count: u64::MAX,
+            bytes: u64::MAX,
+        };
+        let lists = std::slice::from_ref(list);
+        let found = self.read(lists, first.id..=last.id, all).await?;
+        let is_found = |value: &&Value| found.iter().any(|each| each.is(value));
+        Ok(values.iter().copied().filter(is_found).collect())
+    }
+
     /// `removing` must have been held since the values were read.
     async fn remove_present(&self, values: Vec<Value>) {
         let mut by_spool = BTreeMap::<_, Vec<_>>::new();
-        for Value { id, message, spool } in values {
+        for Value {
+            id, message, spool, ..
+        } in values
+        {
             by_spool
                 .entry((spool.shard, spool.id.clone()))
                 .or_default()

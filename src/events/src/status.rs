@@ -4,10 +4,13 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::webhook::Webhook;
+use crate::dead_letters::{Content, DeadLetter, NotResent};
 use crate::delivery::Metrics;
+use crate::healing::Receivers;
 
 #[derive(Debug)]
 pub struct Status {
@@ -46,5 +49,27 @@ impl Status {
     #[cfg(feature = "full")]
     pub fn kafka(&self) -> Option<&crate::kafka::Resender> {
         self.kafka.get()
+    }
+}
+
+impl Receivers for Status {
+    fn retry<'a>(
+        &'a self,
+        source: &'a str,
+        letter: &'a DeadLetter,
+    ) -> BoxFuture<'a, Option<Result<(), NotResent>>> {
+        Box::pin(async move {
+            match letter.content {
+                #[cfg(feature = "full")]
+                Content::Record { .. } => Some(self.kafka()?.resend(letter).await),
+                Content::Event { id, .. } => {
+                    let (name, all) = (source.strip_prefix("webhook/")?, self.webhooks()?);
+                    let mut all = all.iter();
+                    let webhook = all.find(|each| each.endpoint().settings().name == name)?;
+                    Some(webhook.resend(id, &letter.payload).await)
+                }
+                _ => None,
+            }
+        })
     }
 }

@@ -12,6 +12,15 @@ pub use self::size::SizeLimit;
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
+/// The answers of a receiver other than an acceptance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotAccepted<F = String> {
+    /// It objects to this message, or to one of this batch, for this reason. The message is set aside, and the queue goes on.
+    Refused(String),
+    /// Anything else. The queue waits.
+    Failed(F),
+}
+
 /// Why a receiver has not taken a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {

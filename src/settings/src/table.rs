@@ -439,7 +439,7 @@ pub(super) const ROWS: &[Row] = &[
 
     key("events.topics", Kind::Bool, Is("false"), "publish connects and disconnects below $SYS/brokers/NODE/clients/").flag("event-topics").reloads().compared(true),
     key("events.path", Kind::Path, Derived("<storage-path>/events"), "directory of a single broker's record of reported connections, and of the events and dead letters of a release before 0.7.0"),
-    key("events.dead-letter-bytes", bytes(0, 1 << 50), Is("256MiB"), "dead letters on a node, and at most a sixteenth of queued-bytes; beyond it the oldest are dropped"),
+    key("events.dead-letter-bytes", bytes(0, 1 << 50), Is("256MiB"), "room on a node for the dead letters of sources without a share, such as groups that are not declared; at most a sixteenth of queued-bytes"),
     key("events.webhooks[].name", Kind::Text, Preset::None, "name of the webhook in the API, the metrics and the log, and of its queue"),
     key("events.webhooks[].url", Kind::Url, Preset::None, "where the events are posted"),
     key("events.webhooks[].proxy", Kind::Url, Preset::None, "HTTP proxy that the requests go through, as http://[USER:PASSWORD@]HOST:PORT"),

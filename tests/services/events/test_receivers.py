@@ -106,21 +106,6 @@ def test_a_rejected_event_is_a_dead_letter_that_can_be_sent_again(start, client,
 
 
 @pytest.mark.parametrize("store", ["memory", "redb"])
-def test_the_oldest_dead_letters_make_room_and_are_counted(start, client, receiver, store):
-    receiver.answer = lambda request: 422 if int(request.events[0]["payload"].split()[0]) % 2 == 0 else 200
-    more = {"events": {"webhooks": [receiver.webhook(events=PUBLISHES)], "dead-letter-bytes": 10_000}}
-    broker = start(more=more, store=store)
-    publish_numbered(client(broker, "c"), "t", range(40), 1000)
-    await_counter(broker, "sent", 20)
-    await_counter(broker, "rejected", 20)
-    kept = broker.metric("corqtt_dead_letters")
-    assert 0 < kept == 20 - broker.metric("corqtt_dead_letters_dropped_total") < 10
-    found = numbers(json.loads(letter["bytes"]) for letter in letters(first_login(broker), "webhook/backend"))
-    assert found["c"] == list(range(40 - 2 * int(kept), 40, 2))
-    await_problem(broker, "has dropped dead letters")
-
-
-@pytest.mark.parametrize("store", ["memory", "redb"])
 def test_the_files_of_format_1_open(start, receiver, tmp_path, store):
     for name in ("dead-letters.redb", "webhooks/backend/waiting.redb"):
         path = tmp_path / "data" / "events" / name

@@ -73,23 +73,6 @@ def test_status_warns_long_before_with_the_time_that_is_left(new_site, new_outpu
     assert 60 * int(re.search(r"with about (\d+) min left", line)[1]) == pytest.approx(left, rel=0.3)
 
 
-@pytest.mark.full
-def test_full_dead_letters_drop_their_oldest_and_status_says_so(new_site, stack):
-    picky = stack.enter_context(Picky())
-    site = new_site(1, picky, blocks={"events": {"dead-letter-bytes": 10 * SIZE}})
-    sent = site.publish(20, name="rejected", root="picky")
-
-    def has_the_last():
-        site.publish(name="good", root="picky", size=0)
-        return sent[-1] in picky.letters(site)
-
-    site.until(has_the_last, "the last event is a dead letter")
-    kept = picky.letters(site)
-    assert kept == sent[-len(kept) :]
-    assert site.nodes[0].metric("corqtt_dead_letters_dropped_total") == len(sent) - len(kept) >= 10
-    await_line(site, "it has dropped dead letters")
-
-
 def test_a_large_dead_letter_can_be_read_whole(new_site, stack):
     site = new_site(1, stack.enter_context(Picky()))
     site.publish(name="rejected", root="picky", size=22 << 10)

@@ -103,8 +103,10 @@ def test_ctl_goes_on_behind_letters_that_fill_a_request(start_shared):
         assert len(site.letters()) == 7
 
 
-def test_one_tenants_flood_of_letters_drops_only_its_own(start_shared, new_table):
-    site, _ = start_shared(new_table("n int").sink({"n": "payload"}, tenant="*"), more={"events": {"dead-letter-bytes": 10_000}})
+def test_one_tenants_flood_of_letters_drops_only_its_own(start_shared, new_table, tmp_path):
+    sink = new_table("n int").sink({"n": "payload"}, tenant="*") | {"queue-full": "drop-oldest"}
+    store = ["--storage-way=redb", f"--storage-path={tmp_path}/store"]
+    site, _ = start_shared(sink, more={"mqtt": {"limits": {"queued-bytes": 40_000}}}, arguments=store)
     site.await_connected()
     for tenant in ["acme"] + ["bolt"] * 15:
         site.publish("plant/a", "x" * 1000, to=door(site.broker, tenant))

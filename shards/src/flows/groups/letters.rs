@@ -23,8 +23,6 @@ use crate::waiter::Waiter;
 
 /// Any client can make groups, and each list costs a session. Beyond so many lists, further groups share the source `group/+`.
 const LISTS_MAX: usize = 1000;
-/// The limit of the dead letters if nothing has given them one.
-const BYTES_MAX: u64 = 64 << 20;
 
 impl Shard {
     /// Handles a PUBACK or a PUBREC with an error code, if that is for a job. No other member may get it `[MQTT5-4.8.2-6]`.
@@ -90,9 +88,9 @@ impl Shard {
         reason: String,
     ) -> Option<SessionSlot> {
         let output = self.node.outputs().get(OutputKind::DeadLetters.name());
-        // The writer of other dead letters drops the oldest within seconds. A quarter more lets a burst wait for that.
-        let bytes_max = output.bytes_max().unwrap_or(BYTES_MAX);
-        if output.size().bytes + message.size() as u64 > bytes_max + bytes_max / 4 {
+        let lane = lane_of(&output, group, message.topic.as_str());
+        let room = self.node.outputs().letter_room(&lane.name);
+        if !room.takes(message.size() as u64) {
             output.count_dropped(1);
             return None;
         }
@@ -112,7 +110,6 @@ impl Shard {
             },
             payload: message.payload.bytes.to_vec(),
         };
-        let lane = lane_of(&output, group, message.topic.as_str());
         let spool = self.spool_for(&output, &lane, Intake::Appended);
         let id = self.node.outputs().next_stamp(self.now.wall_ms);
         self.append(spool, id, borrowed(&list_message(&letter.encode())));

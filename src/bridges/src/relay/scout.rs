@@ -117,7 +117,14 @@ async fn search(mut queue: QueueReader, to: mpsc::Sender<Resend>) {
                     ..Message::clone(&stored)
                 };
                 if message.expires_at_ms != Some(0)
-                    && to.send(Resend { message, reply_to }).await.is_ok()
+                    && to
+                        .send(Resend {
+                            message,
+                            is_retry: false,
+                            reply_to,
+                        })
+                        .await
+                        .is_ok()
                     && matches!(answer.await, Ok(Ok(())))
                 {
                     return;

@@ -76,7 +76,9 @@ impl Worker {
                     }
                 }
             }
-            Work::Resend(Resend { message, reply_to }) => {
+            Work::Resend(Resend {
+                message, reply_to, ..
+            }) => {
                 let outcome = self.resend(&mut writer, &message).await;
                 drop(reply_to.send(match outcome.clone() {
                     Ok(answer) => answer.map_err(NotResent::Refused),
@@ -201,6 +203,7 @@ fn letter(entry: &Entry, reason: String) -> (DeadLetter, Option<String>) {
             qos: 1,
             retain: false,
             properties: entry.properties().into(),
+            expires_at_ms: None,
         },
         payload: entry.payload().into(),
     };

@@ -178,7 +178,7 @@ impl<'a> Node<'a> {
         if self.settings.cluster.is_none() {
             bridges.await_subscriptions();
         }
-        Ok(Arc::new(bridges))
+        Ok(bridges)
     }
 
     /// Returns what tells the events, the log and the service manager that the broker serves.

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The metrics of presence events, webhooks and dead letters.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::delivery::Metrics;
 use corqtt_events::{Status, Webhook};
+use corqtt_shards::outputs::Output;
 
 use super::Kind::{Counter, Gauge};
 use super::Page;
@@ -73,16 +75,26 @@ pub fn of_lost_backlogs() -> String {
     page.0
 }
 
-pub fn of_dead_letters(store: &DeadLetters) -> String {
+/// `name_of` gives the name that operators see.
+pub fn of_dead_letters(store: &DeadLetters, name_of: fn(&Output) -> String) -> String {
     let (mut page, sizes) = (Page(String::new()), store.sizes());
     let bytes: u64 = sizes.values().map(|size| size.bytes).sum();
     let count: u64 = sizes.values().map(|size| size.count).sum();
     let name = "corqtt_dead_letters_dropped_total";
-    let help = "dead letters that had no room";
+    let help = "dead letters that have made room in an output with drop-oldest";
     page.single(name, Counter, help, store.dropped());
     let help = "size of all dead letters";
     page.single("corqtt_dead_letters_bytes", Gauge, help, bytes);
-    let help = "messages and events that a receiver has refused while it took others";
+    let help = "messages, events and jobs that were set aside";
     page.single("corqtt_dead_letters", Gauge, help, count);
+    let name = "corqtt_dead_letters_used_ratio";
+    let help = "part of their room that an output's dead letters use; dead-letters stands for the sources without a share";
+    page.family(name, Gauge, help);
+    let rooms = store.rooms().into_iter();
+    // the groups of a deleted tenant and of its successor have the same name for a moment
+    let parts = BTreeMap::from_iter(rooms.map(|room| (name_of(&room.output), room.used_part())));
+    for (output, part) in &parts {
+        page.sample(name, &[("output", output)], part);
+    }
     page.0
 }

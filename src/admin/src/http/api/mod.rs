@@ -43,6 +43,7 @@ mod request;
 mod resend;
 mod retained;
 mod retained_pruning;
+pub(crate) mod retries;
 pub(crate) mod roles;
 mod scrub;
 mod statistics;
@@ -205,7 +206,9 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &local::dead_letters::DEAD_LETTERS,
     &local::dead_letters::DELETE_LETTERS,
     &local::dead_letters::FETCH_LETTERS,
+    &local::dead_letters::LAST_ACCEPTANCE,
     &local::dead_letters::READ_LETTERS,
+    &local::dead_letters::RETRY_LETTER,
     &local::dead_letters::SEND_LETTER,
     &local::delayed::CANCEL_DELAYED,
     &local::delayed::LIST_DELAYED,

@@ -170,7 +170,7 @@ impl Resending<'_> {
 }
 
 /// The node that runs this source's bridge or sink. It may be connecting again.
-async fn find_runner(sources: &Arc<Sources>, source: &str) -> Option<String> {
+pub(super) async fn find_runner(sources: &Arc<Sources>, source: &str) -> Option<String> {
     if !source.starts_with("bridge/") && !source.starts_with("sink/") {
         return None;
     }

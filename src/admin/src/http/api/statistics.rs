@@ -79,7 +79,7 @@ pub(super) async fn prometheus(State(sources): Shared) -> Result<Response, Failu
         sources
             .dead_letters
             .as_deref()
-            .map(prometheus::of_dead_letters),
+            .map(|letters| prometheus::of_dead_letters(letters, shown_name)),
     );
     text.extend(sources.cluster.is_some().then(prometheus::of_lost_backlogs));
     let outputs = sources.outputs().into_iter();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use corqtt_codec::namespace;
 use corqtt_shards::QueueFull;
-use corqtt_shards::outputs::{Level, Output, OutputKind};
+use corqtt_shards::outputs::{LetterRoom, Level, Output, OutputKind};
 
 use super::report::{Part, Report};
 use super::span;
@@ -26,7 +26,7 @@ impl Part for Outputs<'_> {
             let (name, key) = (shown_name(&output), limiting_key(&output));
             if output.kind() == OutputKind::DeadLetters {
                 to.about("", "dead-letters");
-                to.loss(output.dropped(), &format!("it has dropped dead letters, since the oldest make room when they are full; send them again or delete them, or raise {key}"));
+                to.loss(output.dropped(), "it has dropped dead letters of an output with drop-oldest, which were full; send them again or delete them");
                 continue;
             }
             to.about(format!("the output {name}"), "bridges");
@@ -47,6 +47,9 @@ impl Part for Outputs<'_> {
                 output.dropped(),
                 &format!("has dropped messages that had no room; {step}"),
             );
+        }
+        for room in self.0.dead_letters.iter().flat_map(|all| all.rooms()) {
+            report_letter_room(&room, to);
         }
     }
 }
@@ -69,6 +72,31 @@ impl Outputs<'_> {
             &format!("is filling: it has {percent} % of its limit{left}{tight}; at the limit {effect}; {step}"),
         );
     }
+}
+
+fn report_letter_room(room: &LetterRoom, to: &mut Report<'_>) {
+    let (subject, has, more) = match room.output.kind() {
+        OutputKind::DeadLetters => (
+            String::new(),
+            "it has dead letters of sources without a share",
+            format!(", or raise {}", limiting_key(&room.output)),
+        ),
+        _ => (
+            format!("the output {}", shown_name(&room.output)),
+            "has dead letters",
+            String::new(),
+        ),
+    };
+    let effect = match room.drops() {
+        true => "the oldest are dropped",
+        false => "a refused message stays in its queue, and holds it up",
+    };
+    let percent = (room.used_part().min(1.0) * 100.0) as u8;
+    to.about(subject, "dead-letters");
+    to.warning(
+        room.used_part() >= WARNED_PART,
+        &format!("{has} that fill {percent} % of their room; at the limit {effect}; send them again or delete them with corqtt ctl dead-letters{more}"),
+    );
 }
 
 /// What the output does when it is full.

@@ -9,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use corqtt_codec::namespace::{self, ALL_TENANTS};
 use corqtt_codec::{Message, QoS};
 use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent, Owner};
+use corqtt_events::healing::Receivers;
 use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_shards::outputs::letter::GROUP_SOURCE;
 use corqtt_shards::{Outcome, Probe};
@@ -49,12 +50,19 @@ pub(crate) const FETCH_LETTERS: NodeRequest<Selection, Vec<(u64, String)>> =
 /// To the node that runs the letter's bridge, or else has the letter. It fails if the receiver would take no letter now.
 pub(crate) const SEND_LETTER: NodeRequest<Sending, Result<(), String>> =
     NodeRequest::slow("SendLetter", |sources, args| {
+        Box::pin(async move { fail_if_unavailable(send(sources, args).await) })
+    });
+/// As [`SEND_LETTER`], for the retry of a bridge's or a sink's letter.
+pub(crate) const RETRY_LETTER: NodeRequest<Sending, Result<(), String>> =
+    NodeRequest::slow("RetryLetter", |sources, args| {
+        Box::pin(async move { fail_if_unavailable(retry(sources, args).await) })
+    });
+/// When a source's receiver has last accepted something (ms since 1970); `None` if this node does not run its bridge or sink.
+pub(crate) const LAST_ACCEPTANCE: NodeRequest<String, Option<u64>> =
+    NodeRequest::quick("LastAcceptance", |sources, source| {
         Box::pin(async move {
-            match send(sources, args).await {
-                Ok(()) => Ok(Ok(())),
-                Err(NotResent::Refused(why)) => Ok(Err(why)),
-                Err(NotResent::Unavailable(why)) => Err(Failure::conflict(why)),
-            }
+            let runs = (sources.mqtt_bridges.as_ref()).is_some_and(|all| all.runs(source));
+            Ok(runs.then_some(store(sources)?.accepted_ms(source)))
         })
     });
 
@@ -245,10 +253,13 @@ async fn delete(sources: &Sources, selection: &Selection) -> Result<Deleted, Fai
 }
 
 async fn fetch(sources: &Sources, selection: &Selection) -> Result<Vec<(u64, String)>, Failure> {
+    store(sources)?.note_command(&selection.source);
     let letters = stored(sources, selection, FETCHED_MAX).await?.into_iter();
-    Ok(Vec::from_iter(letters.map(|(id, letter)| {
-        (id, BASE64_STANDARD.encode(letter.encode()))
-    })))
+    Ok(letters.map(|(id, letter)| (id, encode(&letter))).collect())
+}
+
+pub(crate) fn encode(letter: &DeadLetter) -> String {
+    BASE64_STANDARD.encode(letter.encode())
 }
 
 /// Reads a letter of [`FETCH_LETTERS`].
@@ -258,6 +269,22 @@ pub(crate) fn decode(letter: &str) -> Result<DeadLetter, String> {
         .ok()
         .and_then(|bytes| DeadLetter::decode(&bytes));
     letter.ok_or_else(|| "the letter has another format; upgrade all nodes".to_owned())
+}
+
+fn fail_if_unavailable(answer: Result<(), NotResent>) -> Result<Result<(), String>, Failure> {
+    match answer {
+        Ok(()) => Ok(Ok(())),
+        Err(NotResent::Refused(why)) => Ok(Err(why)),
+        Err(NotResent::Unavailable(why)) => Err(Failure::conflict(why)),
+    }
+}
+
+async fn retry(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), NotResent> {
+    let letter = decode(letter).map_err(NotResent::Unavailable)?;
+    let is_elsewhere = || NotResent::Unavailable(format!("this node does not run {source}"));
+    let bridges = sources.mqtt_bridges.as_ref().ok_or_else(is_elsewhere)?;
+    let answer = bridges.retry(source, &letter).await;
+    answer.ok_or_else(is_elsewhere)?
 }
 
 async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), NotResent> {
@@ -303,6 +330,7 @@ async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result
             qos,
             retain,
             properties,
+            ..
         } => {
             let qos = QoS::from_bits(qos).unwrap_or(QoS::AtLeastOnce);
             let mut message = Message {
