@@ -451,7 +451,8 @@ def test_a_tenant_sees_and_resends_only_its_own_letters(start: Start, closing: C
 
 
 def test_full_dead_letters_drop_their_oldest_jobs(start: Start) -> None:
-    site = start({"declared": [WORKERS | {"queue-full": "drop-oldest"}]}, {"mqtt": {"limits": {"queued-bytes": "4MiB"}}})
+    shared = {"declared": [WORKERS | {"queue-full": "drop-oldest"}]}
+    site = start(settings={"mqtt": {"shared": shared, "limits": {"queued-bytes": "4MiB"}}})
     worker = opened(site.nodes[0])[0]
     worker.subscribe(site.crew.filter, 1)
 
