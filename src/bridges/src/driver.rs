@@ -22,6 +22,8 @@ use super::relay::{LeftOpen, Lost, Relay};
 const TICK: Duration = Duration::from_millis(100);
 /// How long each step of closing waits for a broker.
 const CLOSE_STEP: Duration = Duration::from_secs(1);
+/// After an end that counts against one message or request. The next connection tells more, and the others wait for that.
+const COUNTED_PAUSE: Duration = Duration::from_millis(50);
 /// How often a bridge on a fallback looks for its first address. The time doubles after each return that fails.
 const RETURN_MIN: Duration = Duration::from_secs(5);
 const RETURN_MAX: Duration = Duration::from_secs(300);
@@ -96,7 +98,7 @@ impl<'a> Driver<'a> {
                 },
                 _ = ticks.tick() => self.relay.handle_tick(now_ms()).await,
                 Some(resend) = resends.recv(), if self.relay.takes_resend() => {
-                    self.relay.resend(resend);
+                    self.relay.resend(resend).await;
                     Ok(())
                 }
                 dialing = &mut self.dialing => self.handle_dialing(dialing).await,
@@ -202,11 +204,11 @@ impl<'a> Driver<'a> {
             Lost::Local(why) => return Err(why),
             Lost::Remote { why, blame } => (why, blame),
         };
-        if let Some((remote, is_planned)) = self.relay.detach(blame, now_ms()) {
+        if let Some((remote, is_counted)) = self.relay.detach(blame, now_ms()) {
             let why = self
                 .relay
                 .obstacle()
-                .filter(|_| blame != Blame::Nobody && is_planned)
+                .filter(|_| blame != Blame::Nobody && is_counted)
                 .unwrap_or(why);
             if remote.is_established {
                 self.failures = 0;
@@ -215,8 +217,8 @@ impl<'a> Driver<'a> {
                 "{}: {why}",
                 self.dialer.settings.endpoints[remote.endpoint]
             ));
-            if is_planned {
-                self.dial_after(Duration::ZERO);
+            if is_counted {
+                self.dial_after(COUNTED_PAUSE);
             }
         }
         Ok(())

@@ -4,12 +4,13 @@
 //! * A message has the same packet id on both connections.
 //! * The source gets its acknowledgements in order, each after the target's.
 //! * A message that goes on at QoS 0 counts as acknowledged when the target answers a later ping.
+//! * A refused message is set aside at once. After any other error, all messages wait.
+//! * A target may refuse by closing or by silence, as MQTT 3 must. That counts at the third connection in a row that ends so while the
+//!   same message is the only one sent.
 
 mod loops;
 #[cfg(test)]
 mod tests;
-mod topics;
-mod verdicts;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
@@ -19,13 +20,11 @@ use corqtt_codec::{Message, Packet, PacketId, QoS, ReasonCode, Version, encode};
 use corqtt_settings::bridges::Rule;
 
 use self::loops::Loops;
-pub(super) use self::verdicts::Blame;
-use self::verdicts::Verdicts;
 use super::letters::Letter;
 use super::limits::Limits;
 use super::pacing::{BACKOFF, Rate};
 use super::releases::write;
-use super::status::{Counts, Skip};
+use super::status::{Counts, Skip, shown};
 
 /// The memory for acknowledged messages, and again for QoS 0 messages.
 pub(super) const BYTES_MAX: usize = 8 << 20;
@@ -33,6 +32,16 @@ pub(super) const BYTES_MAX: usize = 8 << 20;
 const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 /// No message is added to an output of this size, so that acknowledgements and pings do not wait long.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
+/// So many connections in a row that end at one message are a refusal.
+pub(super) const CLOSES_MAX: u8 = 3;
+
+/// Whether what was in flight may have caused the end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Blame {
+    Nobody,
+    /// The target has closed, or has not answered.
+    InFlight,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -41,10 +50,8 @@ enum Step {
     Sent(u8),
     /// Waits for the answer to the ping with this number.
     Unconfirmed(u64),
-    /// Waits for what the target says to the later messages.
-    Refused(ReasonCode),
-    /// Waits until the batch of dead letters with this number is stored.
-    SetAside(u64),
+    /// Waits until its dead letter is stored.
+    SetAside,
     Done,
 }
 
@@ -60,6 +67,9 @@ struct Entry {
     dup: bool,
     /// No rule takes the message, which therefore has its source's topic.
     lacks_rule: bool,
+    /// A connection has ended while it was in flight, so no other message is sent with it.
+    goes_alone: bool,
+    /// The connections in a row that have ended while it was the only one sent.
     closes: u8,
     sent_ms: u64,
 }
@@ -71,15 +81,6 @@ impl Entry {
 
     const fn is_in_flight(&self) -> bool {
         matches!(self.step, Step::Sent(_) | Step::Unconfirmed(_))
-    }
-
-    const fn is_open(&self) -> bool {
-        !matches!(self.step, Step::SetAside(_) | Step::Done)
-    }
-
-    /// Whether it is due, and the target would answer it.
-    fn awaits_trial(&self) -> bool {
-        self.step == Step::Due && self.ack.is_some()
     }
 }
 
@@ -122,15 +123,19 @@ pub(super) struct Flow {
     /// How many acknowledgements the source has got.
     acknowledged: u64,
     rate: Rate,
-    /// The pauses for lack of room since a message was last accepted.
-    refusals: u32,
+    /// The pauses since a message was last accepted or set aside.
+    failures: u32,
     paused_until_ms: u64,
-    /// The target has no rules for the bridge, so each refusal is about its message.
-    trusts_refusals: bool,
-    verdicts: Verdicts,
+    /// The last message was sent while none was in flight.
+    is_last_alone: bool,
+    /// No message follows the one in flight.
+    must_stay_alone: bool,
+    /// The target has accepted a message since the last look.
+    has_accepted: bool,
+    /// The same, and it has refused none since.
+    has_last_accepted: bool,
     loops: Loops,
-    /// The next batch of dead letters, and its number.
-    letters: (Vec<Letter>, u64),
+    letters: Vec<Letter>,
     counts: Counts,
 }
 
@@ -146,7 +151,6 @@ impl Flow {
 
     pub(super) fn inbound(returning: Vec<Rule>) -> Self {
         Self {
-            trusts_refusals: true,
             loops: Loops::new(returning),
             ..Self::default()
         }
@@ -228,11 +232,11 @@ impl Flow {
             step,
             dup,
             lacks_rule: false,
+            goes_alone: false,
             closes: 0,
             sent_ms: 0,
         };
         if step == Step::Due {
-            self.judge_arrival(&entry.message);
             self.bytes[usize::from(entry.is_qos0())] += entry.message.size();
             self.qos0_count += usize::from(entry.is_qos0());
         }
@@ -262,15 +266,12 @@ impl Flow {
         }
         if entry.ack.is_none() {
             self.finish(at);
-        } else if is_temporary(reason) {
-            (entry.step, entry.dup, self.cursor) = (Step::Due, false, 0);
-            self.counts.postponed += 1;
-            if self.paused_until_ms <= now_ms {
-                self.paused_until_ms = now_ms + BACKOFF.pause(self.refusals).as_millis() as u64;
-                self.refusals = self.refusals.saturating_add(1);
-            }
+        } else if is_refusal(reason) {
+            self.set_aside(at, Skip::Refused, Some(reason));
         } else {
-            self.judge_refusal(at, reason);
+            entry.dup = false;
+            self.counts.postponed += 1;
+            self.postpone(at, now_ms);
         }
         None
     }
@@ -293,10 +294,19 @@ impl Flow {
             Some(at) => {
                 self.count_answer(kind);
                 // the refusal is explained, so the others need no further pause
-                self.refusals = 0;
+                self.failures = 0;
                 self.set_aside(at, Skip::Refused, Some(reason));
             }
             None => drop(self.handle_ack(kind, id, reason, now_ms)),
+        }
+    }
+
+    /// Sends a message again after a pause, for which the later ones wait too.
+    fn postpone(&mut self, at: usize, now_ms: u64) {
+        (self.begun[at].step, self.cursor) = (Step::Due, 0);
+        if self.paused_until_ms <= now_ms {
+            self.paused_until_ms = now_ms + BACKOFF.pause(self.failures).as_millis() as u64;
+            self.failures = self.failures.saturating_add(1);
         }
     }
 
@@ -317,15 +327,24 @@ impl Flow {
         }
     }
 
-    /// The connection to the target has ended. Returns whether the next one should follow at once.
-    pub(super) fn handle_target_lost(&mut self, blame: Blame, now_ms: u64) -> bool {
+    /// The connection to the target has ended. Returns whether that counts against one message.
+    pub(super) fn handle_target_lost(&mut self, blame: Blame) -> bool {
         self.begun.append(&mut self.waiting);
         self.loops.abandon_test();
-        let is_planned = self.judge_loss(blame, now_ms);
+        let is_counted = blame == Blame::InFlight && self.inflight == 1 && self.is_last_alone;
         for at in 0..self.begun.len() {
             let entry = &mut self.begun[at];
             if entry.is_in_flight() {
                 (entry.step, entry.dup) = (Step::Due, true);
+                entry.goes_alone |= blame == Blame::InFlight;
+                entry.closes = if is_counted {
+                    entry.closes.saturating_add(1)
+                } else {
+                    0
+                };
+                if entry.closes >= CLOSES_MAX {
+                    self.set_aside(at, Skip::Undeliverable, None);
+                }
             } else if entry.step == Step::Due && entry.is_qos0() {
                 self.skip(at, Skip::Offline);
             }
@@ -333,7 +352,7 @@ impl Flow {
         self.begun.retain(|entry| entry.ack.is_some());
         (self.cursor, self.inflight, self.qos2_inflight) = (0, 0, 0);
         (self.pings_answered, self.needs_ping) = (self.pings_sent, false);
-        is_planned
+        is_counted
     }
 
     /// The connection to the source has ended. The source sends again what it has no acknowledgement for.
@@ -362,7 +381,7 @@ impl Flow {
             && self.paused_until_ms <= now_ms
             && target.output.len() < OUTPUT_BYTES_MAX
             && self.rate.next_ms() <= now_ms
-            && let Some(at) = self.next_due(now_ms)
+            && let Some(at) = self.next_due()
             && self.has_room(target, at)
         {
             self.transmit(at, target, now_ms);
@@ -408,29 +427,67 @@ impl Flow {
             .min()
     }
 
-    /// The messages that were set aside. [`Self::handle_stored`] follows before the next call.
+    /// The messages that were set aside. [`Self::handle_stored`] or [`Self::handle_no_room`] follows for each.
     pub(super) fn take_letters(&mut self) -> Vec<Letter> {
-        self.letters.1 += 1;
-        std::mem::take(&mut self.letters.0)
+        std::mem::take(&mut self.letters)
     }
 
-    pub(super) const fn has_letters(&self) -> bool {
-        !self.letters.0.is_empty()
-    }
-
-    pub(super) fn handle_stored(&mut self) {
-        for at in 0..self.begun.len() {
-            if matches!(self.begun[at].step, Step::SetAside(batch) if batch < self.letters.1) {
-                self.finish(at);
-            }
+    pub(super) fn handle_stored(&mut self, letter: &Letter, now_ms: u64) {
+        self.counts.skipped[letter.why as usize] += 1;
+        self.counts.set_aside[letter.why as usize] += 1;
+        self.end_failures(now_ms);
+        if let Some(at) = self.entry_of(letter) {
+            self.finish(at);
         }
     }
 
-    /// Keeps a message for which the source no longer waits.
+    /// The message stays, and is sent again as after a failure.
+    pub(super) fn handle_no_room(&mut self, letter: &Letter, now_ms: u64) {
+        if let Some(at) = self.entry_of(letter) {
+            self.postpone(at, now_ms);
+        }
+    }
+
+    fn entry_of(&self, letter: &Letter) -> Option<usize> {
+        let seq = letter.seq?;
+        self.begun
+            .binary_search_by_key(&seq, |entry| entry.seq)
+            .ok()
+    }
+
     pub(super) fn add_letter(&mut self, letter: Letter) {
-        self.counts.skipped[letter.why as usize] += 1;
-        self.counts.set_aside[letter.why as usize] += 1;
-        self.letters.0.push(letter);
+        self.has_last_accepted = false;
+        self.letters.push(letter);
+    }
+
+    /// Whether the target has accepted a message since the last call.
+    pub(super) const fn take_accepted(&mut self) -> bool {
+        std::mem::replace(&mut self.has_accepted, false)
+    }
+
+    /// As [`Self::take_accepted`], unless a message was set aside after that.
+    pub(super) const fn take_last_accepted(&mut self) -> bool {
+        std::mem::replace(&mut self.has_last_accepted, false)
+    }
+
+    /// Names the message at which connections keep ending.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        let first = self.begun.iter().find(|entry| entry.step != Step::Done)?;
+        (first.closes > 1).then(|| {
+            let (topic, bytes) = (shown(&first.message.topic), first.message.size());
+            format!(
+                "the remote keeps closing at a message of {bytes} bytes to {topic:?}, or ignores it; set max-packet-size, or check the remote's access rules and queues"
+            )
+        })
+    }
+
+    /// Whether the rate allows a message that the flow does not send itself, which is then counted.
+    pub(super) fn take_rate(&mut self, bytes: usize, now_ms: u64) -> bool {
+        let is_allowed = self.rate.next_ms() <= now_ms;
+        if is_allowed {
+            self.rate.take(bytes, now_ms);
+        }
+        is_allowed
     }
 
     /// A number that stays the same while the same message is the oldest without an answer.
@@ -467,9 +524,9 @@ impl Flow {
         self.inflight
     }
 
-    /// Whether the target has no room at present.
-    pub(super) const fn is_refused(&self) -> bool {
-        self.refusals > 0
+    /// Whether the target, or the dead letters, have no room at present.
+    pub(super) const fn is_failing(&self) -> bool {
+        self.failures > 0
     }
 
     /// The memory of the messages that the source keeps a copy of.
@@ -498,8 +555,8 @@ impl Flow {
     }
 
     /// The index in `begun` of the message to send next.
-    fn next_due(&mut self, now_ms: u64) -> Option<usize> {
-        if self.inflight > 0 && self.is_refused() {
+    fn next_due(&mut self) -> Option<usize> {
+        if self.inflight > 0 && (self.is_failing() || self.must_stay_alone) {
             return None;
         }
         let next = loop {
@@ -514,7 +571,7 @@ impl Flow {
             }
             self.cursor += 1;
         };
-        self.choose(next, now_ms)
+        next.filter(|at| self.inflight == 0 || !self.begun[*at].goes_alone)
     }
 
     /// `[MQTT5-3.3.4-7]`
@@ -531,9 +588,6 @@ impl Flow {
         if self.begun[at].lacks_rule {
             return self.set_aside(at, Skip::NoRule, None);
         }
-        if !self.judge_attempt(at, now_ms) {
-            return;
-        }
         let (entry, written) = (&mut self.begun[at], target.output.len());
         let qos =
             match target
@@ -546,6 +600,7 @@ impl Flow {
             };
         self.rate.take(target.output.len() - written, now_ms);
         entry.sent_ms = now_ms;
+        (self.is_last_alone, self.must_stay_alone) = (self.inflight == 0, entry.goes_alone);
         entry.step = match qos {
             QoS::AtMostOnce if entry.ack.is_none() => {
                 self.counts.forwarded += u64::from(entry.is_qos0());
@@ -562,11 +617,15 @@ impl Flow {
 
     fn accept(&mut self, at: usize, now_ms: u64) -> Message {
         self.counts.forwarded += u64::from(self.begun[at].ack.is_some());
-        self.judge_acceptance(at);
-        if self.paused_until_ms <= now_ms {
-            self.refusals = 0;
-        }
+        (self.has_accepted, self.has_last_accepted) = (true, true);
+        self.end_failures(now_ms);
         self.finish(at)
+    }
+
+    const fn end_failures(&mut self, now_ms: u64) {
+        if self.paused_until_ms <= now_ms {
+            self.failures = 0;
+        }
     }
 
     /// Makes a dead letter of a message that its source keeps until it is acknowledged, and skips any other.
@@ -575,12 +634,13 @@ impl Flow {
         if entry.ack.is_none() {
             return self.skip(at, why);
         }
-        entry.step = Step::SetAside(self.letters.1);
-        let message = entry.message.clone();
+        entry.step = Step::SetAside;
+        let (message, seq) = (entry.message.clone(), Some(entry.seq));
         self.add_letter(Letter {
             why,
             reason,
             message,
+            seq,
         });
     }
 
@@ -605,15 +665,17 @@ const fn ack_for(qos: QoS) -> u8 {
     }
 }
 
-/// Whether a broker that gives this reason may take the same message later.
-const fn is_temporary(reason: ReasonCode) -> bool {
+/// Whether an acknowledgement with this reason objects to its message. Any other error is a failure.
+pub(super) const fn is_refusal(reason: ReasonCode) -> bool {
     matches!(
         reason,
-        ReasonCode::QUOTA_EXCEEDED
-            | ReasonCode::PACKET_IDENTIFIER_IN_USE
-            | ReasonCode::SERVER_BUSY
-            | ReasonCode::SERVER_UNAVAILABLE
-            | ReasonCode::RECEIVE_MAXIMUM_EXCEEDED
-            | ReasonCode::MESSAGE_RATE_TOO_HIGH
+        ReasonCode::UNSPECIFIED_ERROR
+            | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
+            | ReasonCode::NOT_AUTHORIZED
+            | ReasonCode::TOPIC_NAME_INVALID
+            | ReasonCode::PACKET_TOO_LARGE
+            | ReasonCode::PAYLOAD_FORMAT_INVALID
+            | ReasonCode::RETAIN_NOT_SUPPORTED
+            | ReasonCode::QOS_NOT_SUPPORTED
     )
 }

@@ -6,13 +6,15 @@ use std::task::{Context, Poll, ready};
 
 use corqtt_codec::namespace::ALL_TENANTS;
 use corqtt_codec::{Message, QoS, ReasonCode, TopicName};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NewLetter, NoRoom, NotResent};
 use corqtt_port::kernel::{boottime_ns, wall_ms};
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
+use corqtt_shards::outputs::OutputKind;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
+use super::flow::Flow;
 use super::handshake::describe;
 use super::status::Skip;
 
@@ -22,9 +24,12 @@ pub(super) struct Letter {
     pub(super) why: Skip,
     pub(super) reason: Option<ReasonCode>,
     pub(super) message: Message,
+    /// Its place in the flow; `None` if its source no longer has it.
+    pub(super) seq: Option<u64>,
 }
 
 /// A dead letter on its way to the remote again.
+#[derive(Debug)]
 pub(super) struct Resend {
     pub(super) message: Message,
     /// No operator has asked for it.
@@ -86,60 +91,111 @@ pub(super) fn apply_rules(
     Ok(())
 }
 
+struct Unstored {
+    letter: Letter,
+    is_outbound: bool,
+    at_ms: u64,
+}
+
 /// Stores one batch at a time.
 pub(super) struct Writer {
     store: Arc<DeadLetters>,
     bridge: Arc<MqttBridgeSettings>,
-    batch: Option<BoxFuture<'static, ()>>,
+    source: Arc<str>,
+    next: Vec<Unstored>,
+    batch: Option<(Vec<Unstored>, BoxFuture<'static, Result<(), NoRoom>>)>,
+    /// They had no room, and no source has them any more.
+    held: Vec<Unstored>,
+    /// Of the last batch.
+    no_room: Option<NoRoom>,
 }
 
 impl Writer {
-    pub(super) const fn new(store: Arc<DeadLetters>, bridge: Arc<MqttBridgeSettings>) -> Self {
+    pub(super) fn new(store: Arc<DeadLetters>, bridge: Arc<MqttBridgeSettings>) -> Self {
         Self {
+            source: OutputKind::Bridge.output(&bridge.name).into(),
             store,
             bridge,
+            next: Vec::new(),
             batch: None,
+            held: Vec::new(),
+            no_room: None,
         }
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        self.batch.is_none()
+        self.batch.is_none() && self.next.is_empty()
     }
 
-    pub(super) fn begin(&mut self, outbound: Vec<Letter>, inbound: Vec<Letter>) {
-        let at_ms = wall_ms();
-        let letters = outbound
-            .into_iter()
-            .map(|letter| (letter, true))
-            .chain(inbound.into_iter().map(|letter| (letter, false)));
-        let letters = letters.map(|(letter, is_outbound)| {
-            let (why, message) = (letter.why, letter.message);
+    /// Why a message that was set aside has had to stay.
+    pub(super) const fn no_room(&self) -> Option<NoRoom> {
+        self.no_room
+    }
+
+    /// Takes what the flows have set aside in a turn, and tells the dead letters of an acceptance.
+    pub(super) fn collect(&mut self, outbound: &mut Flow, inbound: &mut Flow) {
+        // first, since it may have come before this turn's refusals
+        if outbound.take_accepted() {
+            self.store.note_acceptance(&self.source);
+        }
+        for (flow, is_outbound) in [(outbound, true), (inbound, false)] {
+            let letters = flow.take_letters().into_iter();
+            self.next.extend(letters.map(|letter| Unstored {
+                letter,
+                is_outbound,
+                at_ms: wall_ms(),
+            }));
+        }
+        if self.batch.is_none() && !self.next.is_empty() {
+            let letters = Vec::from_iter(self.next.iter().map(|each| self.describe(each)));
+            let (store, source) = (self.store.clone(), self.source.clone());
+            let storing = async move { store.set_aside(&source, letters).await };
+            self.batch = Some((std::mem::take(&mut self.next), storing.boxed()));
+        }
+    }
+
+    /// To be called several times a second.
+    pub(super) fn handle_tick(&mut self, outbound: &mut Flow, is_any_failing: bool) {
+        // an acceptance in the millisecond of an earlier refusal has not counted for that
+        if outbound.take_last_accepted() {
+            self.store.note_acceptance(&self.source);
+        }
+        self.no_room = self
+            .no_room
+            .filter(|_| is_any_failing || !self.held.is_empty());
+        self.next.append(&mut self.held);
+    }
+
+    fn describe(&self, unstored: &Unstored) -> NewLetter {
+        let (Letter { why, message, .. }, is_outbound) = (&unstored.letter, unstored.is_outbound);
+        let by_wall = |at_ms: u64| (at_ms + wall_ms()).saturating_sub(boottime_ns() / 1_000_000);
+        let letter = DeadLetter {
+            at_ms: unstored.at_ms,
+            reason: match unstored.letter.reason {
+                Some(reason) => format!("{}: {}", why.name(), describe(reason, None)),
+                None => why.name().to_owned(),
+            },
+            content: Content::Message {
+                is_outbound,
+                topic: message.topic.to_string(),
+                qos: message.qos.bits(),
+                retain: message.retain,
+                properties: message.properties.to_vec(),
+                expires_at_ms: message.expires_at_ms.map(by_wall),
+            },
+            payload: message.payload.to_vec(),
+        };
+        NewLetter {
+            letter,
             // a message without a rule has its source's topic
-            let tenant = match (why, is_outbound) {
+            tenant: match (why, is_outbound) {
                 (Skip::NoRule, true) => self.tenant_of(&message.topic, false),
                 (Skip::NoRule, false) => None,
                 _ => self.tenant_of(&message.topic, is_outbound),
-            };
-            let letter = DeadLetter {
-                at_ms,
-                reason: match letter.reason {
-                    Some(reason) => format!("{}: {}", why.name(), describe(reason, None)),
-                    None => why.name().to_owned(),
-                },
-                content: Content::Message {
-                    is_outbound,
-                    topic: message.topic.into(),
-                    qos: message.qos.bits(),
-                    retain: message.retain,
-                    properties: message.properties.into(),
-                    expires_at_ms: None,
-                },
-                payload: message.payload.into(),
-            };
-            (letter, tenant)
-        });
-        let source = format!("bridge/{}", self.bridge.name);
-        self.batch = Some(self.store.clone().put(source, letters.collect()).boxed());
+            },
+            // this broker has no rules for a bridge, so it refuses only what a message causes
+            is_retried: is_outbound && matches!(why, Skip::Refused | Skip::Undeliverable),
+        }
     }
 
     /// Whether an incoming message is for a tenant at its quota, on a bridge that other tenants share.
@@ -178,12 +234,30 @@ impl Writer {
             .filter(|first| names.all(|other| other == *first))?
     }
 
-    /// Ready when a batch has been stored.
-    pub(super) fn poll_stored(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(batch) = &mut self.batch else {
+    /// Ready when the flows have learnt what has become of a batch.
+    pub(super) fn poll_stored(
+        &mut self,
+        cx: &mut Context<'_>,
+        outbound: &mut Flow,
+        inbound: &mut Flow,
+    ) -> Poll<()> {
+        let Some((letters, storing)) = &mut self.batch else {
             return Poll::Pending;
         };
-        ready!(batch.poll_unpin(cx));
+        self.no_room = ready!(storing.poll_unpin(cx)).err();
+        let stored = self.no_room.map_or(usize::MAX, |no_room| no_room.stored);
+        let now_ms = boottime_ns() / 1_000_000;
+        for (at, each) in letters.drain(..).enumerate() {
+            let flow = match each.is_outbound {
+                true => &mut *outbound,
+                false => &mut *inbound,
+            };
+            match each.letter.seq {
+                _ if at < stored => flow.handle_stored(&each.letter, now_ms),
+                Some(_) => flow.handle_no_room(&each.letter, now_ms),
+                None => self.held.push(each),
+            }
+        }
         self.batch = None;
         Poll::Ready(())
     }

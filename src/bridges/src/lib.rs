@@ -59,7 +59,7 @@ use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub use self::client::{ClientError, LocalClient};
 pub use self::host::Host;
@@ -79,7 +79,7 @@ use corqtt_settings::sinks::SinkSettings;
 
 /// How long a start, a reload or a shutdown waits for the bridges.
 const SETTLE_MAX: Duration = Duration::from_secs(4);
-/// How long a dead letter waits for its turn and for the remote.
+/// How long an operator's dead letter waits for its turn and for the remote.
 const RESEND_MAX: Duration = Duration::from_secs(12);
 /// How long a dead letter waits for its bridge to connect.
 const RECONNECT_MAX: Duration = Duration::from_secs(4);
@@ -297,7 +297,12 @@ impl MqttBridges {
             bridge.resends.send(resend).await.ok()?;
             answer.await.ok()
         };
-        timeout(RESEND_MAX, answered).await.ok().flatten()
+        // a retry waits as long as a message of the queue would
+        tokio::select! {
+            answer = answered => answer,
+            () = sleep(RESEND_MAX), if !is_retry => None,
+            _ = report.wait_for(|report| report.state == BridgeState::Standby) => None,
+        }
     }
 
     fn of_source(&self, source: &str) -> Option<Bridge> {

@@ -69,18 +69,6 @@ impl Mapping {
         })
     }
 
-    /// As [`Self::apply`], for a message that has the time until its expiry in place of that.
-    pub(super) fn apply_to_queued(&self, message: Message, now_ms: u64) -> Result<Message, Skip> {
-        let parts = self.map(TopicName::trusted(&message.topic))?;
-        self.check_source(&message.properties)?;
-        Ok(Message {
-            topic: parts.into_iter().collect(),
-            properties: [&*message.properties, self.via.as_bytes()].concat().into(),
-            expires_at_ms: message.expires_at_ms.map(|left_ms| now_ms + left_ms),
-            ..message
-        })
-    }
-
     /// The parts of the topic for the other broker.
     fn map<'a>(&'a self, topic: TopicName<'a>) -> Result<[&'a str; 2], Skip> {
         Rule::map(&self.rules, topic).ok_or(Skip::NoRule)

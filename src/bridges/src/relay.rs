@@ -5,7 +5,7 @@
 //! acknowledged message: each broker sends again what it has in flight.
 
 mod packets;
-mod scout;
+mod resending;
 mod session;
 
 use std::collections::BTreeSet;
@@ -16,23 +16,21 @@ use std::task::{Context, Poll};
 use corqtt_codec::PacketId;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::BridgeSession;
-use corqtt_shards::outputs::OutputKind;
 
-use self::scout::{Finding, Scout};
+use self::resending::Unanswered;
 use super::conflicts::Conflicts;
 use super::deadlines::{Awaited, Missed};
-use super::doubt::Doubt;
 use super::flow::{BYTES_MAX, Blame, Flow, Target};
 use super::handshake::{disconnect, state_message};
+use super::host::Host;
 use super::identity::Identity;
-use super::letters::{self, Resend};
+use super::letters;
 use super::limits::Limits;
 use super::link::Link;
 use super::local::Local;
 use super::mapping::Mapping;
 use super::pacing::Rate;
 use super::placement::Placement;
-use super::queue_reader::QueueReader;
 use super::releases;
 use super::remote::Remote;
 use super::requests::Retries;
@@ -42,9 +40,6 @@ use super::subscriptions::Subscriptions;
 
 /// The session sends ahead of the remote's window, so that its commits overlap with the round trip.
 const LOCAL_WINDOW_MIN: usize = 64;
-/// How far the bridge looks for a different message behind those that the remote does not take.
-const LOOK_AHEAD_BYTES: usize = 64 << 20;
-const LOOK_AHEAD_MESSAGES: usize = 16_384;
 
 /// By address: the QoS 2 packet ids that were open when its last connection ended.
 pub(super) type LeftOpen = Vec<BTreeSet<PacketId>>;
@@ -71,7 +66,7 @@ impl From<Missed> for Lost {
         Self::Remote {
             why: awaited.complaint().to_owned(),
             blame: if may_blame {
-                Blame::Oldest
+                Blame::InFlight
             } else {
                 Blame::Nobody
             },
@@ -98,10 +93,8 @@ pub(super) struct Relay<'a> {
     resync: Resync,
     conflicts: Conflicts,
     letters: letters::Writer,
-    scout: Scout,
-    doubt: Doubt,
-    /// [`Flow::acknowledged`] of the outbound flow, as of the last report.
-    reported: u64,
+    unanswered: Option<Unanswered>,
+    host: Arc<Host>,
     /// The packet id of the local session's latest message.
     message_id: u16,
     last_endpoint: Option<usize>,
@@ -119,7 +112,7 @@ impl<'a> Relay<'a> {
         status: &'a mut Status,
         (mut local, session): (Local, BridgeSession),
         broker_id: &str,
-        Placement { host, client_id }: &Placement,
+        Placement { host, .. }: &Placement,
         mut left_open: LeftOpen,
     ) -> Self {
         left_open.resize(settings.endpoints.len(), BTreeSet::new());
@@ -144,9 +137,8 @@ impl<'a> Relay<'a> {
             resync: Resync::new(&settings),
             conflicts: Conflicts::new(&settings),
             letters: letters::Writer::new(host.dead_letters.clone(), settings.clone()),
-            doubt: Doubt::new(host, OutputKind::Bridge, &settings.name),
-            scout: Scout::new(QueueReader::new(host, client_id.clone())),
-            reported: 0,
+            unanswered: None,
+            host: host.clone(),
             left_open,
             settings,
             status,
@@ -193,20 +185,21 @@ impl<'a> Relay<'a> {
         self.is_draining = true;
     }
 
-    /// Gives up the remote connection. Returns it, and whether the next one should follow at once.
+    /// Gives up the remote connection. Returns it, and whether its end counts against one message or request.
     pub(super) fn detach(&mut self, mut blame: Blame, now_ms: u64) -> Option<(Remote, bool)> {
-        let remote = self.remote.take()?;
-        let mut is_planned = false;
-        if blame != Blame::Nobody && !remote.requests.is_empty() {
-            (is_planned, blame) = (self.blame_request(&remote, now_ms), Blame::Nobody);
+        let mut remote = self.remote.take()?;
+        let (is_blamed, mut is_counted) = (blame != Blame::Nobody, false);
+        if is_blamed && !remote.requests.is_empty() {
+            (is_counted, blame) = (self.blame_request(&remote, now_ms), Blame::Nobody);
         }
-        is_planned |= self.outbound.flow.handle_target_lost(blame, now_ms);
+        is_counted |= self.handle_resend_lost(&mut remote, is_blamed);
+        is_counted |= self.outbound.flow.handle_target_lost(blame);
         self.inbound.flow.handle_source_lost();
         self.left_open[remote.endpoint] = self.open_ids();
         if remote.is_established {
             self.publish_local_state("0");
         }
-        Some((remote, is_planned))
+        Some((remote, is_counted))
     }
 
     /// As [`Self::detach`], with the last packets in the link's output.
@@ -229,23 +222,6 @@ impl<'a> Relay<'a> {
         self.outbound.flow.obstacle()
     }
 
-    pub(super) fn takes_resend(&self) -> bool {
-        self.remote
-            .as_ref()
-            .is_none_or(|remote| remote.resend.is_none())
-    }
-
-    /// Without a connection, it is dropped unanswered.
-    pub(super) fn resend(&mut self, resend: Resend) {
-        if let Some(remote) = self
-            .remote
-            .as_mut()
-            .filter(|_| !resend.reply_to.is_canceled())
-        {
-            remote.resend = Some(resend);
-        }
-    }
-
     pub(super) fn disconnect_local(mut self) -> Link {
         self.report();
         self.local.link.send(&disconnect());
@@ -260,9 +236,8 @@ impl<'a> Relay<'a> {
 
     /// Ready when either link has made progress, or dead letters are stored.
     pub(super) fn poll_exchange(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Lost>> {
-        if self.letters.poll_stored(cx).is_ready() {
-            self.outbound.flow.handle_stored();
-            self.inbound.flow.handle_stored();
+        let (outbound, inbound) = (&mut self.outbound.flow, &mut self.inbound.flow);
+        if self.letters.poll_stored(cx, outbound, inbound).is_ready() {
             return Poll::Ready(Ok(()));
         }
         let local = self
@@ -281,7 +256,7 @@ impl<'a> Relay<'a> {
         };
         let closed = |_| Lost::Remote {
             why: format!("the connection was closed; if this repeats, check {advice}"),
-            blame: Blame::Recent,
+            blame: Blame::InFlight,
         };
         let remote = remote.link.poll_exchange(cx, reads).map_err(closed)?;
         if local.is_ready() { local } else { remote }.map(Ok)
@@ -314,10 +289,7 @@ impl<'a> Relay<'a> {
         self.send_inbound(now_ms);
         self.send_outbound(now_ms);
         let (outbound, inbound) = (&mut self.outbound.flow, &mut self.inbound.flow);
-        if self.letters.is_idle() && (outbound.has_letters() || inbound.has_letters()) {
-            self.letters
-                .begin(outbound.take_letters(), inbound.take_letters());
-        }
+        self.letters.collect(outbound, inbound);
         Ok(())
     }
 
@@ -330,8 +302,9 @@ impl<'a> Relay<'a> {
 
     /// To be called several times a second.
     pub(super) async fn handle_tick(&mut self, now_ms: u64) -> Result<(), Lost> {
+        let is_failing = self.outbound.flow.is_failing() || self.inbound.flow.is_failing();
+        (self.letters).handle_tick(&mut self.outbound.flow, is_failing);
         self.report();
-        self.scout(now_ms);
         let reads = self.reads_remote();
         let Some(remote) = &mut self.remote else {
             return Ok(());
@@ -351,32 +324,7 @@ impl<'a> Relay<'a> {
         Ok(())
     }
 
-    fn scout(&mut self, now_ms: u64) {
-        let Direction { mapping, flow, .. } = &mut self.outbound;
-        let arrivals = flow.obstacle().map(|_| flow.position().next);
-        self.scout.handle_tick(arrivals, now_ms);
-        let is_free = |remote: &&mut Remote| remote.is_established && remote.resend.is_none();
-        let Some(remote) = self.remote.as_mut().filter(is_free) else {
-            return;
-        };
-        match self.scout.poll() {
-            None => {}
-            Some(Finding::Accepted) => flow.judge_later_acceptance(),
-            Some(Finding::Candidate(resend)) => {
-                let has_seen = |message: &_| {
-                    (remote.broker_id.as_ref()).is_some_and(|id| mapping.came_through(message, id))
-                };
-                let mapped = mapping.apply_to_queued(resend.message, now_ms).ok();
-                let mapped = mapped.filter(|message| !has_seen(message));
-                remote.resend = mapped.map(|message| Resend { message, ..resend });
-            }
-        }
-    }
-
     fn report(&mut self) {
-        let acknowledged = self.outbound.flow.acknowledged();
-        let done = acknowledged - std::mem::replace(&mut self.reported, acknowledged);
-        self.doubt.report(done, self.obstacle().is_some());
         self.status.add_traffic_and_warn(
             &self.outbound.flow.take_counts(),
             &self.inbound.flow.take_counts(),
@@ -387,12 +335,13 @@ impl<'a> Relay<'a> {
         ];
         let full = flows
             .into_iter()
-            .filter(|(_, flow)| flow.is_refused() && !flow.is_empty());
+            .filter(|(_, flow)| flow.is_failing() && !flow.is_empty());
+        let of_letters = self.letters.no_room().map(|no_room| no_room.to_string());
         let is_late = self.remote.as_ref().is_some_and(Remote::is_late);
         let late = is_late
             .then(|| "the remote is slow to answer; check the network and its log".to_owned());
         let problems = full
-            .map(|(receiver, _)| no_room(receiver))
+            .map(|(receiver, _)| of_letters.clone().unwrap_or_else(|| no_room(receiver)))
             .chain(self.obstacle())
             .chain(late)
             .chain(self.retries.problems());
@@ -402,7 +351,7 @@ impl<'a> Relay<'a> {
     /// A broker without room may get it only through the remote's acknowledgements, so then the reading goes on.
     fn reads_remote(&self) -> bool {
         let flow = &self.inbound.flow;
-        (flow.bytes() + flow.qos0_bytes() < BYTES_MAX || flow.is_refused())
+        (flow.bytes() + flow.qos0_bytes() < BYTES_MAX || flow.is_failing())
             && self.local.link.output.len() < BYTES_MAX
     }
 
@@ -427,30 +376,21 @@ impl<'a> Relay<'a> {
     }
 
     fn send_outbound(&mut self, now_ms: u64) {
-        if self.remote.as_ref().is_some_and(|remote| remote.resend.is_some() && remote.requests.is_empty())
-            // QoS 2 messages behind one that waits may fill the window for good
-            && (self.has_room_for_request() || self.outbound.flow.inflight() == 0)
-            && let Some(remote) = &mut self.remote
-        {
-            remote.publish_resend(&mut self.outbound.flow, self.message_id, now_ms);
-        }
+        self.send_resend(now_ms);
         let Direction {
             mapping,
             flow,
             releases,
         } = &mut self.outbound;
         let mut window = 0;
-        let (window_min, bytes_max) = match flow.looks_ahead() {
-            true => (LOOK_AHEAD_MESSAGES, LOOK_AHEAD_BYTES),
-            false => (LOCAL_WINDOW_MIN, BYTES_MAX),
-        };
         flow.acknowledge(&mut self.local.link.output);
         if let Some(remote) = &mut self.remote
             && remote.requests.is_empty()
         {
             let (limits, output) = (&remote.limits, &mut remote.link.output);
             releases.send(limits, now_ms, output, &mut self.local.link.output);
-            if !self.is_draining && remote.resend.is_none() {
+            // the messages' packet ids must not come round to that of a retry
+            if !self.is_draining && remote.resend.is_none() && !releases.has_own() {
                 let has_seen = |message: &_| {
                     remote
                         .broker_id
@@ -467,12 +407,12 @@ impl<'a> Relay<'a> {
                     now_ms,
                 );
                 flow.acknowledge(&mut self.local.link.output);
-                if flow.bytes() + releases.bytes() < bytes_max + BYTES_MAX {
-                    window = window_min.max(2 * limits.inflight_max);
+                if flow.bytes() + releases.bytes() < 2 * BYTES_MAX {
+                    window = LOCAL_WINDOW_MIN.max(2 * limits.inflight_max);
                 }
             }
         }
-        self.local.window.resize(window, bytes_max);
+        self.local.window.resize(window, BYTES_MAX);
     }
 
     fn publish_remote_state(&mut self, state: &'static str, now_ms: u64) {
@@ -500,6 +440,7 @@ impl<'a> Relay<'a> {
             .flow
             .repeated_ids()
             .chain(self.outbound.releases.ids())
+            .chain(self.unanswered.and_then(|last| last.open_id))
             .collect()
     }
 }

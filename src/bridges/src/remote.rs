@@ -3,7 +3,6 @@
 
 use corqtt_codec::packet_type::PUBREL;
 use corqtt_codec::{PacketId, QoS};
-use corqtt_events::dead_letters::NotResent;
 use corqtt_settings::bridges::MqttBridgeSettings;
 
 use super::ack_order::AckOrder;
@@ -100,34 +99,10 @@ impl Remote {
         }
     }
 
-    /// Sends the dead letter that waits, at QoS 1: no session would finish QoS 2 after a lost connection.
-    pub(super) fn publish_resend(&mut self, flow: &mut Flow, message_id: u16, now_ms: u64) {
-        let Some(Resend {
-            mut message,
-            reply_to,
-            ..
-        }) = self.resend.take()
-        else {
-            return;
-        };
-        let id = self.requests.free_id(message_id);
-        message.qos = QoS::AtLeastOnce;
-        match self
-            .limits
-            .publish(&message, id, false, now_ms, &mut self.link.output)
-        {
-            Ok(qos) => {
-                if qos == QoS::AtMostOnce {
-                    flow.ping(&mut self.link.output);
-                    self.unconfirmed = Some((id, flow.pings().0));
-                }
-                self.requests.add(id, Request::Resend(reply_to));
-            }
-            Err(why) => drop(reply_to.send(Err(NotResent::Refused(format!(
-                "the remote's limits still forbid it ({})",
-                why.name()
-            ))))),
-        }
+    /// A dead letter has gone at QoS 0.
+    pub(super) fn confirm_by_ping(&mut self, id: PacketId, flow: &mut Flow) {
+        flow.ping(&mut self.link.output);
+        self.unconfirmed = Some((id, flow.pings().0));
     }
 
     pub(super) fn take_confirmed(&mut self, pings_answered: u64) -> Option<Request> {

@@ -31,7 +31,7 @@ def answer(server, packet, level=V5_LEVEL):
             pass
 
 
-def test_what_the_remote_forbids_waits_until_it_is_allowed(bed):
+def test_what_the_remote_forbids_arrives_once_it_is_allowed(bed):
     acl = bed.directory / "acl"
     acl.write_text("topic other/#\n")
     remote = bed.broker("mosquitto", lines=[f"acl_file {acl}"])
@@ -39,7 +39,7 @@ def test_what_the_remote_forbids_waits_until_it_is_allowed(bed):
     site.stop()
     site.start()
     bed.client(site).publish("up/a", b"kept", qos=1, retain=True)
-    await_problem(site, "refuses every message with 0x87")
+    await_problem(site, "the bridge hub has dead letters")
     assert report(site)["out"]["messages"] == 0
     remote.stop()
     acl.write_text("topic up/#\n")

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Remotes that people have: they ignore, refuse, close, forget, and have certificates of their own making."""
 
+import collections
 import contextlib
 import time
 
@@ -17,7 +18,6 @@ from harness.ctl import Ctl
 from harness.http import Api
 from harness.login import first_login, log_in
 from harness.outputs.kafka_bridge import publish_numbered
-from harness.outputs.sinks import flood
 from harness.problems import LETTERS, await_green, await_problem, findings, letters
 from harness.servers.proxy import Proxy
 from harness.waiting import await_fact
@@ -32,6 +32,19 @@ def unruly(bed, version=V5, judge=lambda _packet: None, **more):
 
 def at_topic(prefix, action, kind=PUBLISH):
     return lambda packet: action if packet.kind == kind and packet.topic.startswith(prefix) else None
+
+
+def count_refusals(remote):
+    """By payload, from now on."""
+    counts, judge = collections.Counter(), remote.judge
+
+    def counting(packet):
+        if action := judge(packet):
+            counts[packet.payload] += 1
+        return action
+
+    remote.judge = counting
+    return counts
 
 
 def numbers(remote, topic):
@@ -171,13 +184,14 @@ def test_a_loop_of_two_brokers_is_named_and_damped(bed, direction):
 def test_a_forbidden_topic_holds_up_no_other_and_its_messages_can_be_sent_again(bed, version):
     remote = unruly(bed, version, at_topic("no", REFUSE))
     site = bed.site(bridge(remote.bridge_port, rule("#"), version=version))
+    refusals = count_refusals(remote)
     admin, here = first_login(site.spawned), bed.client(site)
     for number in range(10):
         here.publish("no", b"%d" % number, qos=1)
         here.publish("yes", b"%d" % number, qos=1)
         await_fact(lambda number=number: number in numbers(remote, "yes"), "the other topic keeps up")
-    assert len(remote.connects) <= (1 if version == V5 else 6)
-    await_fact(lambda: len(letters(admin, HUB)) == 10, "all are set aside")
+    await_fact(lambda: refusals[b"9"] >= (2 if version == V5 else 6), "all have been sent once more")
+    assert version == V311 or len(remote.connects) == 1
     assert await_problem(site, "the bridge hub has dead letters")["page"] == "dead-letters"
     Api(site).request("GET", LETTERS).expect(401)
 
@@ -195,36 +209,6 @@ def test_a_forbidden_topic_holds_up_no_other_and_its_messages_can_be_sent_again(
     assert admin.delete(f"{LETTERS}/messages", source=HUB, id=found[3]["id"]) == {"deleted": 1}
     assert admin.post(f"{LETTERS}/resend", source=HUB) == {"sent": 9, "failed": 0, "error": None, "complete": True}
     assert (numbers(remote, "no"), admin.get(LETTERS)) == ([0, 1, 2, *range(4, 10)], [])
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("version", [V311, V5])
-def test_more_forbidden_messages_in_a_row_than_a_bridge_holds_do_not_stop_it(bed, version):
-    remote = unruly(bed, version, at_topic("site/no", REFUSE))
-    site = bed.site(bridge(remote.bridge_port, rule("#", remote="site/"), version=version))
-    flood(site, [b"%d" % number for number in range(20_000)], "no")
-    await_problem(site, "refuses every message with 0x87" if version == V5 else "keeps closing at a message")
-    assert site.metric("corqtt_dead_letters") == 0
-    flood(site, [b"0", b"1", b"2"], "yes")
-    report(site, lambda found: found["queued"] == 0, 60)
-    # the first has come ahead of its turn too
-    assert (numbers(remote, "site/yes"), site.metric("corqtt_dead_letters")) == ([0, 0, 1, 2], 20_000)
-
-
-@pytest.mark.parametrize("version", [pytest.param(V311, marks=pytest.mark.full), V5])
-def test_a_remote_that_refuses_everything_gets_everything_later(bed, version):
-    remote = unruly(bed, version, at_topic("t/", REFUSE))
-    site = bed.site(bridge(remote.bridge_port, rule("t/#"), version=version))
-    here = bed.client(site)
-    for number in range(200):
-        here.publish(f"t/{number % 5}", b"%d" % number, qos=1)
-    await_problem(site, "refuses every message with 0x87" if version == V5 else "keeps closing at a message")
-    if version == V311:
-        await_fact(lambda: len(remote.connects) >= 5 and report(site)["state"] == "connected", "a round has ended")
-    remote.judge = lambda _packet: None
-    report(site, lambda found: found["queued"] == 0)
-    assert [int(of.payload) for of in remote.messages if of.topic.startswith("t/")] == list(range(200))
-    assert site.metric("corqtt_dead_letters") == 0
 
 
 @pytest.mark.parametrize(
@@ -298,9 +282,10 @@ def test_ctl_asks_before_it_sends_a_retained_letter_again(bed, tmp_path):
     report(site)
     ctl, here = Ctl(tmp_path, url(site), "--token-file", operator.token_file), wire.opened(site)[0]
     bed.callback(here.close)
+    refusals = count_refusals(remote)
     for topic in ("no", "yes"):
         here.publish(topic, b"old", qos=1, retain=True)
-    await_fact(lambda: ctl.json("dead-letters"), "a letter is listed")
+    await_fact(lambda: refusals[b"old"] == 2, "the letter has been sent once more")
     remote.judge = lambda _packet: None
     assert "replace any newer value" in ctl.run("dead-letters", HUB, "--resend", status=6).stderr
     assert (remote.payloads("no"), ctl.json("dead-letters", HUB, "--resend", "--yes")["sent"]) == ([], 1)
@@ -321,8 +306,10 @@ def test_a_dead_letter_is_sent_by_the_node_that_runs_the_bridge_now(bed):
     name, running, others = three_nodes(bed, bridge(remote.bridge_port, rule("#")))
     leader = await_fact(lambda: [of for of in (running, *others) if "created the dashboard user" in of.log_tail(500)], "an admin")
     admin, here = first_login(leader[0]), bed.client(others[0])
+    refusals = count_refusals(remote)
     for topic in ("no", "yes"):
         here.publish(topic, bytes(200_000), qos=1)
+    await_fact(lambda: refusals.total() == 2, "the letter has been sent once more")
     assert await_fact(lambda: admin.get(LETTERS), "a letter is listed")[0]["node"] == name
     admin.post(f"/api/v1/node/{name}/drain")
     report(others[0], lambda found: found["state"] == "connected" and found["node"] != name, 60)

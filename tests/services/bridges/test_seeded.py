@@ -12,7 +12,7 @@ import yaml
 from harness import V5, V311, Deadline, wire
 from harness.bridges.brokers import bridge, rule
 from harness.bridges.moods import Moods
-from harness.bridges.unruly import IGNORE, REFUSE, Remote
+from harness.bridges.unruly import CLOSE, IGNORE, REFUSE, Remote
 from harness.broker import SpawnedBroker
 from harness.login import first_login
 from harness.problems import findings, letters
@@ -94,10 +94,9 @@ class Case:
         self.events.lettered = [json.loads(letter["bytes"])["payload"].encode() for letter in letters(admin, self.events.source)]
 
     def check(self):
-        # a remote that passes over a message has reordered them itself
-        skips = any(of.kind == wire.PUBLISH and of.action in (IGNORE, REFUSE) and of.share < 1 for of in self.outbound.moods.spells)
-        ignores = any(of.kind == wire.PUBLISH and of.action == IGNORE for of in self.outbound.moods.spells)
-        self.outbound.check(keeps_order=not (skips or ignores), once=True)
+        # a message that is refused, also by closing or by silence, loses its place
+        refuses = any(of.kind == wire.PUBLISH and of.action in (IGNORE, REFUSE, CLOSE) for of in self.outbound.moods.spells)
+        self.outbound.check(keeps_order=not refuses, once=True)
         self.inbound.check(keeps_order=True, once=True)
         self.events.check(keeps_order=True, once=False)
 

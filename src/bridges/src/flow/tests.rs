@@ -48,7 +48,9 @@ fn publish(flow: &mut Flow, topic: &str, payload: &[u8], now_ms: u64) {
 /// The topics of the dead letters, which are stored then.
 fn stored(flow: &mut Flow) -> Vec<String> {
     let letters = flow.take_letters();
-    flow.handle_stored();
+    for letter in &letters {
+        flow.handle_stored(letter, u64::MAX);
+    }
     letters
         .iter()
         .map(|letter| letter.message.topic.to_string())
@@ -136,14 +138,37 @@ fn a_message_that_goes_on_at_qos_0_waits_for_a_later_ping() {
 }
 
 #[test]
-fn a_target_that_closes_at_every_message_loses_none() {
-    let mut flow = flow_of(&[30, 20, 10]);
-    for second in 1..500 {
-        sent(&mut flow, &LIMITS, second * 1000);
-        flow.handle_target_lost(Blame::Recent, second * 1000);
+fn a_message_is_refused_by_the_third_close_in_a_row_while_it_is_alone() {
+    let mut flow = flow_of(&[1; 2]);
+    assert_eq!(sent(&mut flow, &LIMITS, 1), [1, 2]);
+    assert!(!flow.handle_target_lost(Blame::InFlight));
+    let (close, other_end) = (Blame::InFlight, Blame::Nobody);
+    for blame in [close, close, other_end, close, close, close] {
+        assert_eq!(
+            (stored(&mut flow).len(), sent(&mut flow, &LIMITS, 1)),
+            (0, vec![1])
+        );
+        assert_eq!(flow.handle_target_lost(blame), blame == close);
     }
-    assert_eq!(acknowledged(&mut flow), NONE);
+    assert_eq!(
+        (stored(&mut flow).len(), sent(&mut flow, &LIMITS, 1)),
+        (1, vec![2])
+    );
+    assert_eq!(acknowledged(&mut flow), [1]);
+}
+
+#[test]
+fn a_refused_message_without_room_stays_and_is_sent_again_after_a_pause() {
+    let mut flow = flow_of(&[1]);
+    assert_eq!(answer(&mut flow, |_| true, 1), NONE);
+    let letters = flow.take_letters();
+    flow.handle_no_room(&letters[0], 1);
+    assert_eq!(
+        (acknowledged(&mut flow), sent(&mut flow, &LIMITS, 1000)),
+        (vec![], vec![])
+    );
     assert_eq!(flow.take_counts(), Counts::default());
+    assert_eq!(answer(&mut flow, |_| false, 1001), [1]);
 }
 
 #[test]
@@ -176,24 +201,6 @@ fn answer(flow: &mut Flow, is_refused: impl Fn(u16) -> bool, now_ms: u64) -> Vec
 }
 
 #[test]
-fn a_target_that_refuses_every_message_gets_all_later_and_in_order() {
-    let mut flow = Flow::default();
-    for second in 1..=100 {
-        publish(&mut flow, &format!("t/{}", second % 7), b"x", second * 1000);
-        assert_eq!(answer(&mut flow, |_| true, second * 1000), NONE);
-    }
-    assert!(
-        flow.obstacle()
-            .is_some_and(|text| text.contains("refuses every message"))
-    );
-    assert_eq!(
-        answer(&mut flow, |_| false, 200_000),
-        Vec::from_iter(1..=100)
-    );
-    assert_eq!((stored(&mut flow).len(), flow.obstacle()), (0, None));
-}
-
-#[test]
 fn a_long_run_of_refused_messages_holds_up_no_other() {
     let mut flow = Flow::default();
     for number in 1..=3000u16 {
@@ -208,30 +215,6 @@ fn a_long_run_of_refused_messages_holds_up_no_other() {
     assert_eq!(answer(&mut flow, |number| number <= 3000, 1), [3001]);
     assert_eq!(stored(&mut flow).len(), 3000);
     assert_eq!(acknowledged(&mut flow).len(), 3001);
-}
-
-#[test]
-fn a_topic_at_which_the_target_closes_costs_few_connections() {
-    let (mut flow, mut closes, mut letters) = (Flow::default(), 0, Vec::new());
-    for second in 1..=100u64 {
-        let now_ms = second * 1000;
-        for topic in ["no", "yes"] {
-            publish(&mut flow, topic, &second.to_be_bytes(), now_ms);
-        }
-        while let batch @ [_, ..] = &sent(&mut flow, &LIMITS, now_ms)[..] {
-            for number in batch {
-                if number % 2 == 1 {
-                    closes += 1;
-                    flow.handle_target_lost(Blame::Recent, now_ms);
-                    break;
-                }
-                flow.handle_ack(PUBACK, id(*number), ReasonCode::SUCCESS, now_ms);
-            }
-        }
-        letters.extend(stored(&mut flow));
-        assert_eq!(acknowledged(&mut flow).len(), 2);
-    }
-    assert_eq!((closes, letters), (7, vec!["no".to_owned(); 100]));
 }
 
 /// Runs for a minute, and returns how many messages were sent, and whether a loop was found.
@@ -272,47 +255,5 @@ fn a_loop_ends_and_a_publisher_that_repeats_itself_loses_nothing() {
             .map(|now_ms| is_due(now_ms, 0))
             .sum();
         assert_eq!(repeat(is_due), (expected, false), "{period_ms} {burst}");
-    }
-}
-
-#[test]
-fn a_topic_that_is_allowed_again_passes_one_that_is_not() {
-    let mut flow = Flow::default();
-    for number in 0..3000u16 {
-        publish(
-            &mut flow,
-            if number < 2500 { "no" } else { "yes" },
-            &number.to_be_bytes(),
-            0,
-        );
-    }
-    assert_eq!(answer(&mut flow, |_| true, 1), NONE);
-    let later = (1..4).flat_map(|pass| answer(&mut flow, |number| number <= 2500, pass * 30_000));
-    assert_eq!(Vec::from_iter(later), Vec::from_iter(2501..=3000));
-}
-
-#[test]
-fn a_run_of_refused_contents_does_not_hold_up_its_topic() {
-    let mut flow = Flow::default();
-    for number in 0..100u16 {
-        publish(&mut flow, "a", &number.to_be_bytes(), 0);
-    }
-    let accepted =
-        (0..4).flat_map(|pass| answer(&mut flow, |number| number <= 40, 1 + pass * 30_000));
-    assert_eq!(Vec::from_iter(accepted), Vec::from_iter(41..=100));
-}
-
-#[test]
-fn settings_that_are_corrected_amid_a_slow_pass_cost_no_message() {
-    for corrected_ms in (100..6000).step_by(130) {
-        let (mut flow, mut accepted) = (Flow::outbound(Rate::new(Some(100), None), Vec::new()), 0);
-        for number in 0..300 {
-            publish(&mut flow, &format!("t/{number}"), b"", 0);
-        }
-        for now_ms in (100..15_000).step_by(10) {
-            accepted += answer(&mut flow, |_| now_ms < corrected_ms, now_ms).len();
-            acknowledged(&mut flow);
-        }
-        assert_eq!(accepted, 300, "{corrected_ms}");
     }
 }

@@ -136,7 +136,7 @@ impl Relay<'_> {
             match packet {
                 Incoming::Publish(publish) => {
                     self.is_in_doubt = false;
-                    let is_full = inbound.flow.is_refused()
+                    let is_full = inbound.flow.is_failing()
                         && inbound.flow.bytes() + inbound.flow.qos0_bytes() >= BYTES_MAX;
                     let mut is_new = true;
                     if let Some(id) = publish.packet_id {
@@ -284,6 +284,7 @@ impl Direction<releases::Outbound> {
                 why: Skip::Refused,
                 reason: Some(reason),
                 message: message.clone(),
+                seq: None,
             });
         }
     }
@@ -312,7 +313,7 @@ fn disconnected(end: &Disconnect<'_>) -> Lost {
             advice(end.reason)
         ),
         blame: if may_blame {
-            Blame::Recent
+            Blame::InFlight
         } else {
             Blame::Nobody
         },

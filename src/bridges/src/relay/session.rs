@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_codec::{QoS, ReasonCode, RetainHandling, Version};
-use corqtt_events::dead_letters::NotResent;
 use humantime::format_duration;
 
 use super::Relay;
@@ -13,7 +12,7 @@ use crate::conflicts::{Conflict, Flows};
 use crate::dial::{Dialed, Versions};
 use crate::handshake::{describe, state_message};
 use crate::remote::Remote;
-use crate::requests::Request;
+use crate::requests::{RETRY_IDS, Request, is_far};
 use crate::retained::Action;
 use crate::subscriptions::Change;
 
@@ -48,6 +47,11 @@ impl Relay<'_> {
             self.status.warn("the remote has an older session than this broker, where unfinished QoS 2 messages can block new ones; if that session ended in a crash, connect once with clean-session: true".to_owned());
         }
         if has_session && (has_moved || is_first) {
+            if is_first && !is_new_here && sends_qos2 {
+                let of_retries = RETRY_IDS.into_iter();
+                self.left_open[endpoint]
+                    .extend(of_retries.filter(|id| is_far(*id, self.message_id)));
+            }
             for id in self.left_open[endpoint].difference(&self.open_ids()) {
                 remote.release(*id);
             }
@@ -178,13 +182,7 @@ impl Relay<'_> {
                     self.status.notice(format!("the remote refuses the state topic with {why}; allow it there, or set notifications-local-only"));
                 }
             }
-            (Request::Resend(reply_to), refusal) => {
-                drop(reply_to.send(refusal.map_or(Ok(()), |why| {
-                    Err(NotResent::Refused(format!(
-                        "the remote refuses it with {why}"
-                    )))
-                })));
-            }
+            (Request::Resend(resent), _) => self.handle_resend_answer(*resent, code),
             (Request::Release, _) => {}
         }
     }

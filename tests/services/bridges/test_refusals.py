@@ -1,0 +1,180 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A message that the remote refuses is set aside at once, and is sent again when the remote accepts anything."""
+
+import collections
+import contextlib
+import time
+
+import pytest
+
+from harness import V5, V311, wire
+from harness.bridges.brokers import bridge, rule
+from harness.bridges.unruly import CLOSE, REFUSE, Remote
+from harness.outputs import kinds
+from harness.outputs.cases import LITTLE_ROOM
+from harness.outputs.site import OutputSite
+from harness.problems import LETTERS, letters
+from harness.wire import PUBLISH, PUBREL
+
+HUB = "bridge/hub"
+SIZES = [1, pytest.param(3, marks=pytest.mark.full)]
+VERSIONS = [pytest.param(V311, marks=pytest.mark.full), V5]
+
+
+class Hub(kinds.Connecting):
+    """Its remote refuses the messages of the publishers in `refused`."""
+
+    name = HUB
+
+    def __init__(self, version=V5):
+        self.refused, self.attempts = {"bad"}, collections.Counter()
+        self.remote = Remote(version, self.judge)
+        super().__init__(self.remote.bridge_port)
+        self.enter_context(contextlib.closing(self.remote))
+
+    def judge(self, packet):
+        if packet.kind != PUBLISH:
+            return None
+        key = kinds.key_in(packet.payload.decode())
+        self.attempts[key] += 1
+        return REFUSE if key[0] in self.refused else None
+
+    def settings(self, _directory):
+        block = bridge(self._link.port, rule(kinds.FILTER, qos=2), version=self.remote.version, notifications=False)
+        return {"mqtt": {"bridges": [block]}}
+
+    def received(self):
+        return [kinds.key_in(message.payload.decode()) for message in self.remote.messages]
+
+
+@pytest.fixture
+def start(bed):
+    def start_site(size=1, version=V5, **options):
+        hub = bed.enter_context(Hub(version))
+        return bed.enter_context(OutputSite(bed.directory / "site", size, hub, **options)), hub
+
+    return start_site
+
+
+def letter_count(site):
+    return sum(row["count"] for row in site.api().get(LETTERS))
+
+
+def await_letters(site, count):
+    site.until(lambda: letter_count(site) == count, f"there are {count} dead letters")
+
+
+def publish(site, payload, qos=1, topic="a", **more):
+    assert site.client().publish(f"{kinds.ROOT}/{topic}", payload, qos=qos, **more).reason < 0x80
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("count", [1500, pytest.param(20_000, marks=pytest.mark.full)])
+def test_a_run_of_refused_messages_holds_up_no_good_one(start, size, count):
+    site, hub = start(size)
+    bad, good = site.publish(count, name="bad", size=0), site.publish(110, name="good", size=0)
+    hub.open(site)
+    assert hub.await_keys(good) == good
+    site.until(lambda: hub.attempts[bad[-1]] > 1, "each has been sent once more")
+    await_letters(site, count)
+    (row,) = site.api().get(LETTERS)
+    assert [kinds.key_in(of["payload"]) for of in letters(site.api(), HUB, node=row["node"])] == bad
+    assert len(hub.remote.connects) == 1
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("is_idle", [False, True], ids=["by-a-new-message", "by-itself"])
+def test_a_remote_that_has_refused_everything_gets_everything_later(start, version, is_idle):
+    site, hub = start(version=version)
+    hub.open(site)
+    sent = site.publish(30, name="bad", size=0)
+    await_letters(site, len(sent))
+    hub.refused.clear()
+    if not is_idle:
+        site.publish(name="good")
+    received = [key for key in hub.await_keys(sent) if key in sent]
+    await_letters(site, 0)
+    # the first may have been a single try
+    assert sorted(received) == sent and received[1:] == sorted(received[1:])
+
+
+@pytest.mark.parametrize(
+    ("size", "event"), [(1, "kill"), *(pytest.param(3, event, marks=pytest.mark.full) for event in ("kill", "lose", "drain"))]
+)
+def test_refused_messages_come_back_after_the_end_of_their_node(start, size, event):
+    site, hub = start(size)
+    sent = site.publish(200, name="bad", size=0)
+    place = site.holder(hub)
+    hub.open(site)
+    site.until(lambda: letter_count(site) == len(sent) and site.total(hub, "count") == 0, "all are set aside")
+    if event == "kill":
+        site.restart()
+    elif event == "lose":
+        site.lose(place)
+    else:
+        # the letters stay, and another node runs the bridge
+        site.api().post(f"/api/v1/node/node{place + 1}/drain")
+        site.until(lambda: len(hub.remote.connects) > 1, "the bridge has moved")
+    hub.refused.clear()
+    hub.await_keys(sent)
+    await_letters(site, 0)
+
+
+def test_a_retry_keeps_qos_and_expiry_and_replaces_no_newer_retained_message(start):
+    site, hub = start()
+    hub.open(site)
+    publish(site, b"bad 2 1", 2, block=wire.properties(message_expiry=3600))
+    publish(site, b"bad 1 2", topic="changed", retain=True)
+    publish(site, b"bad 1 3", topic="unchanged", retain=True)
+    publish(site, b"bad 1 4", block=wire.properties(message_expiry=2))
+    expires = time.monotonic() + 2
+    await_letters(site, 4)
+    hub.remote.judge = lambda packet: REFUSE if packet.kind == PUBLISH else None
+    publish(site, b"bad 1 5", topic="changed", retain=True)
+    await_letters(site, 5)
+    site.until(lambda: time.monotonic() > expires + 1, "a message has expired")
+    hub.remote.judge = lambda _packet: None
+    site.publish(name="good")
+    await_letters(site, 1)
+    retried = {int(of.payload.split()[2]): of for of in hub.remote.messages if of.payload.startswith(b"bad")}
+    assert {number: (of.qos, of.retain) for number, of in retried.items()} == {1: (2, False), 2: (1, False), 3: (1, True), 5: (1, True)}
+    assert 3500 < retried[1].properties["message_expiry"] < 3600
+    assert [of["payload"] for of in letters(site.api(), HUB)] == ["bad 1 4"]
+
+
+@pytest.mark.parametrize("kind", [PUBLISH, PUBREL], ids=["publish", "pubrel"])
+def test_a_retry_at_qos_2_arrives_once_through_a_lost_connection(start, kind):
+    site, hub = start()
+    hub.open(site)
+    for number in range(3):
+        publish(site, b"bad 2 %d" % number, 2)
+    site.until(lambda: letter_count(site) == 3 and site.total(hub, "count") == 0, "all are set aside")
+    actions = iter([CLOSE])
+    hub.remote.judge = lambda packet: next(actions, None) if packet.kind == kind else None
+    await_letters(site, 0)
+    assert (sorted(hub.received()), len(hub.remote.connects)) == ([("bad", 2, number) for number in range(3)], 2)
+
+
+def test_an_mqtt_3_remote_refuses_by_three_closes_at_one_message(start):
+    site, hub = start(version=V311)
+    hub.open(site)
+    closes = iter([CLOSE] * 2)
+    hub.remote.judge = lambda packet: next(closes, None) if packet.kind == PUBLISH else None
+    hub.await_keys(site.publish(name="unlucky"))
+    assert letter_count(site) == 0
+    hub.remote.judge = hub.judge
+    (bad,), good = site.publish(name="bad"), site.publish(name="good")
+    hub.await_keys(good)
+    assert (hub.attempts[bad] >= 3, [of["reason"] for of in letters(site.api(), HUB)]) == (True, ["undeliverable"])
+
+
+def test_refused_messages_beyond_the_letters_room_wait_and_none_is_lost(start):
+    site, hub = start(blocks=LITTLE_ROOM)
+    hub.open(site)
+    site.fill(name="bad")
+    site.until(lambda: site.says("its dead letters have no room"), "status names the cause")
+    assert 0 < letter_count(site) < len(site.acknowledged)
+    hub.refused.clear()
+    hub.await_keys(site.acknowledged)
+    await_letters(site, 0)
+    assert site.nodes[0].metric("corqtt_dead_letters_dropped_total") == 0
