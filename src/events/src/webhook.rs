@@ -1,36 +1,42 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One webhook: its queue, its current endpoint and its health.
 
-mod courier;
 mod endpoint;
 mod exporter;
 mod group;
-mod health;
+mod receiver;
 mod signature;
 mod waiting;
 
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::kernel::{wall_ms, wall_ns};
+use corqtt_port::locks::lock;
 use serde_json::json;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::dead_letters::{DeadLetters, NotResent, OTHER_TENANT};
-use crate::delivery::{BufferFile, Driver, Metrics, Options, Orders, Reader};
+use crate::delivery::{BufferFile, Driver, Health, Metrics, Options, Orders, Reader, Sender};
 use crate::lists::Lists;
 use crate::spools::Spools;
-use courier::Courier;
 pub use endpoint::Endpoint;
 use exporter::HttpExporter;
-pub use health::Health;
+use receiver::{HttpReceiver, WORDING};
 use waiting::Waiting;
 
 #[derive(Debug)]
 pub struct Webhook {
     node: Arc<str>,
-    endpoint: watch::Sender<Arc<Endpoint>>,
+    /// Its name among the sources of dead letters.
+    source: String,
+    endpoint: Mutex<Arc<Endpoint>>,
     health: Health,
+    /// Events of the current loan keep failing, whatever became of the last request.
+    is_held_up: AtomicBool,
     waiting: Waiting,
 }
 
@@ -54,24 +60,25 @@ impl Webhook {
         };
         let webhook = Arc::new(Self {
             node: outputs.node().into(),
-            health: Health::new(&settings.name, metrics.clone()),
+            source: format!("webhook/{}", settings.name),
+            health: Health::new(&WORDING, &settings.name, metrics.clone(), 1),
+            is_held_up: false.into(),
             waiting: Waiting::open(lists, &settings.directory)?,
-            endpoint: watch::Sender::new(endpoint),
+            endpoint: Mutex::new(endpoint),
         });
         let own = webhook.clone();
         let exporter = async move |readers: &[Reader]| {
-            let reader = &readers[0];
-            let courier = Courier::new(&own.endpoint, &own.health, reader, dead_letters);
-            let http = HttpExporter {
-                courier: &courier,
-                waiting: &own.waiting,
-                reader,
-            };
+            let (reader, webhook) = (&readers[0], &*own);
+            let senders = [exporter::BACKOFF, waiting::BACKOFF]
+                .map(|backoff| Sender::new(reader, &webhook.health, &dead_letters, backoff));
+            let [for_queue, for_lists] = senders
+                .each_ref()
+                .map(|sender| HttpReceiver { webhook, sender });
             reader.await_open().await;
-            own.waiting.migrate().await;
+            webhook.waiting.migrate().await;
             tokio::select! {
-                () = reader.feed(http) => {}
-                () = own.waiting.retry(&courier, reader) => {}
+                () = reader.feed(HttpExporter::new(for_queue)) => {}
+                () = webhook.waiting.retry(for_lists) => {}
             }
         };
         Ok((webhook, Driver::start(host, options, metrics, exporter)?))
@@ -82,7 +89,7 @@ impl Webhook {
     }
 
     pub fn endpoint(&self) -> Arc<Endpoint> {
-        self.endpoint.borrow().clone()
+        lock(&self.endpoint).clone()
     }
 
     pub const fn health(&self) -> &Health {
@@ -91,7 +98,15 @@ impl Webhook {
 
     /// Whether the last request has failed, or any client's events wait after a failure.
     pub fn is_failing(&self) -> bool {
-        !self.health.is_up() || self.failing_clients() > 0
+        !self.health.is_up()
+            || self.is_held_up.load(Relaxed)
+            || self.endpoint().held_for().is_some()
+            || self.failing_clients() > 0
+    }
+
+    /// The receiver has answered 410.
+    pub fn is_paused(&self) -> bool {
+        self.endpoint().is_paused()
     }
 
     /// The waiting clients, except those that are catching up.
@@ -125,41 +140,39 @@ impl Webhook {
     pub async fn test(&self) -> Result<u16, String> {
         let event = json!({"event": "webhook.test", "timestamp": wall_ms(), "node": &*self.node, "clientid": "", "username": ""});
         let id = xxh3_128_with_seed(self.node.as_bytes(), wall_ns());
-        let status = self.send_once(id, event.to_string().as_bytes()).await;
+        let endpoint = self.endpoint();
+        let status = endpoint.test(id, event.to_string().as_bytes()).await;
         let status = status.map_err(|failure| failure.to_string())?;
-        // a change of the endpoint ends the pause
-        self.endpoint.send_if_modified(|_| self.health.is_paused());
+        if endpoint.end_pause() {
+            self.health.resume();
+        }
         Ok(status)
     }
 
-    /// As [`Self::test`], for a dead letter's JSON.
+    /// Sends a dead letter's JSON once, past the queue.
     pub async fn resend(&self, id: u128, event: &[u8]) -> Result<(), NotResent> {
-        if !self
-            .endpoint()
-            .settings()
-            .selection
-            .covers(group::tenant_in(event).as_deref())
-        {
+        let (endpoint, tenant) = (self.endpoint(), group::tenant_in(event));
+        if !endpoint.settings().selection.covers(tenant.as_deref()) {
             return Err(NotResent::Refused(OTHER_TENANT.to_owned()));
         }
-        match self.send_once(id, event).await {
-            Ok(_) => Ok(()),
-            Err(failure) if failure.is_outage() => Err(NotResent::Unavailable(failure.to_string())),
-            Err(failure) => Err(NotResent::Refused(failure.to_string())),
+        if endpoint.held_for().is_some() {
+            let why = "the receiver has asked for a pause, with 410 or Retry-After";
+            return Err(NotResent::Unavailable(why.to_owned()));
         }
-    }
-
-    async fn send_once(&self, id: u128, event: &[u8]) -> Result<u16, endpoint::Failure> {
-        let endpoint = self.endpoint();
-        let body = match endpoint.settings().batch {
-            1 => event.to_vec(),
-            _ => [b"[", event, b"]"].concat(),
-        };
-        endpoint.post_test(id, body).await
+        endpoint
+            .resend(id, event)
+            .await
+            .map_err(|answer| match answer {
+                NotAccepted::Refused(reason) => NotResent::Refused(reason),
+                NotAccepted::Failed(failure) => NotResent::Unavailable(failure.to_string()),
+            })?;
+        self.health.metrics().sent.fetch_add(1, Relaxed);
+        Ok(())
     }
 
     /// Requests that wait to be repeated go to the new endpoint at once.
     pub(super) fn set_endpoint(&self, endpoint: Arc<Endpoint>) {
-        self.endpoint.send_replace(endpoint);
+        *lock(&self.endpoint) = endpoint;
+        self.health.resume();
     }
 }

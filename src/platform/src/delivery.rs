@@ -2,11 +2,13 @@
 //! Is a message bad, or is its receiver? Bridges, webhooks, Kafka and sinks say what they saw, and [`judge`] decides.
 //! Nothing here does I/O.
 
+mod bisection;
 mod search;
 mod size;
 
 use std::time::{Duration, SystemTime};
 
+pub use self::bisection::Bisection;
 pub use self::search::{Rounds, Search};
 pub use self::size::SizeLimit;
 

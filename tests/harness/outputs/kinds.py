@@ -137,10 +137,9 @@ class Connecting(Output):
 class Sink(Connecting):
     name, keeps_order = "sink/readings", False
 
-    def __init__(self, postgres, directory, bytes_max=None):
+    def __init__(self, postgres, directory):
         super().__init__(postgres.port)
-        check = f" CHECK (length(payload) <= {bytes_max})" if bytes_max else ""
-        self._table = Table(postgres, directory, f"payload text{check}")
+        self._table = Table(postgres, directory, "payload text")
 
     def settings(self, _directory):
         return {"sinks": [self._table.sink({"payload": "payload"}, port=self._link.port, topics=[FILTER], **self.keys)]}

@@ -4,7 +4,6 @@
 import contextlib
 import gzip
 import json
-import time
 from pathlib import Path
 
 import pytest
@@ -39,35 +38,20 @@ def fails_for(client_id, status):
     return lambda request: status if any(event["clientid"] == client_id for event in request.events) else 200
 
 
-@pytest.mark.parametrize(("batch", "seconds"), [(50, 1), pytest.param(1, 8, marks=pytest.mark.full)])
-def test_a_wrong_secret_loses_nothing(start, client, receiver, tmp_path, batch, seconds):
+@pytest.mark.parametrize("batch", [50, pytest.param(1, marks=pytest.mark.full)])
+def test_a_wrong_secret_loses_nothing(start, client, receiver, tmp_path, batch):
     receiver.answer, secret = verify, tmp_path / "secret"
     secret.write_text(WRONG_SECRET)
-    broker, end = start(receiver.webhook(events=PUBLISHES, batch=batch, secret_file=str(secret))), time.monotonic() + seconds
+    broker = start(receiver.webhook(events=PUBLISHES, batch=batch, secret_file=str(secret)))
     for name in "abcd":
-        publish_numbered(client(broker, name), "t", range(250))
-    await_problem(broker, "the webhook backend fails", "status 400")
-    until(lambda: time.monotonic() > end, "the mistake has lasted")
+        publish_numbered(client(broker, name), "t", range(50))
+    await_counter(broker, "rejected", 200)
+    await_problem(broker, "the webhook backend has dead letters")
     secret.write_text(SECRET)
     broker.reload()
-    assert numbers(receiver.await_events(1000)) == {name: list(range(250)) for name in "abcd"}
+    received = numbers(receiver.await_events(200))
+    assert {name: sorted(each) for name, each in received.items()} == {name: list(range(50)) for name in "abcd"}
     await_green(broker)
-
-
-def test_a_secret_that_is_corrected_during_a_probe_loses_nothing(start, client, receiver, tmp_path):
-    def verify_and_correct(request):
-        status = verify(request)
-        if status == 400 and numbers(request.events)["a"] == [1]:
-            secret.write_text(SECRET)
-            broker.reload()
-            broker.await_lines(lambda lines: any("webhooks and topics read again" in line for line in lines), "the secret is read")
-        return status
-
-    receiver.answer, secret = verify_and_correct, tmp_path / "secret"
-    secret.write_text(WRONG_SECRET)
-    broker = start(receiver.webhook(events=PUBLISHES, batch=1, secret_file=str(secret)))
-    publish_numbered(client(broker, "a"), "t", range(5))
-    assert numbers(receiver.await_events(5)) == {"a": list(range(5))}
 
 
 @pytest.mark.parametrize("batch", [pytest.param(1, marks=pytest.mark.full), 50])
@@ -92,12 +76,12 @@ def test_a_rejected_event_is_a_dead_letter_that_can_be_sent_again(start, client,
     receiver.answer = fails_for("bad", 422)
     broker = start(receiver.webhook(events=PUBLISHES))
     publish_numbered(client(broker, "bad"), "t", range(1))
-    await_problem(broker, "status 422")
-    publish_numbered(client(broker, "good"), "t", range(1))
     await_counter(broker, "rejected", 1)
     admin = first_login(broker)
     (letter,) = letters(admin, "webhook/backend")
     assert (letter["client_id"], "status 422" in letter["reason"]) == ("bad", True)
+    # a command pauses the broker's own retries
+    assert admin.post(f"{LETTERS}/resend", source="webhook/backend")["failed"] == 1
     receiver.answer = lambda _request: 200
     assert admin.post(f"{LETTERS}/resend", source="webhook/backend")["sent"] == 1
     assert receiver.events[-1] == json.loads(letter["bytes"])
@@ -170,41 +154,6 @@ def test_a_large_rejected_event_of_a_waiting_client_is_set_aside(start, client, 
     receiver.answer = lambda request: 413 if len(request.body) > 100_000 else 200
     until(lambda: len(receiver.events) == 500, "the others arrive")
     assert broker.metric("corqtt_dead_letters") == 1
-
-
-def test_a_rejected_event_at_the_end_of_a_full_queue_does_not_keep_it_full(start, client, receiver):
-    receiver.answer = lambda _request: 503
-    broker = start(receiver.webhook(events=PUBLISHES, buffer={"disk-bytes": 100_000}))
-    device = client(broker, "c")
-    for number, size in enumerate([10_000] * 9 + [20_000]):
-        assert device.publish("t", b"%d " % number + b"x" * size, qos=1).reason < 0x80
-    assert device.publish("t", b"refused", qos=1).reason == 0x97
-    receiver.answer = lambda request: 413 if len(request.body) > 15_000 else 200
-    until(lambda: device.publish("t", b"later", qos=1).reason < 0x80, "the delivered events have made room")
-    await_counter(broker, "rejected", 1)
-    until(lambda: len(receiver.events) == 10, "the others arrive")
-
-
-@pytest.mark.parametrize("sizes", [[200_000], pytest.param([5_000_000, 3_000_000], marks=pytest.mark.full)], ids=["one", "huge"])
-def test_rejected_events_that_fill_the_queue_alone_do_not_keep_it_full(start, client, receiver, sizes):
-    receiver.answer = lambda request: 413 if len(request.body) > 15_000 else 200
-    broker = start(receiver.webhook(events=PUBLISHES, buffer={"disk-bytes": 100_000}))
-    device = client(broker, "c")
-    for size in (*sizes, 10):
-        until(lambda size=size: device.publish("t", b"x" * size, qos=1).reason < 0x80, "the message is taken")
-    await_counter(broker, "rejected", len(sizes))
-    assert len(receiver.events) == 1
-
-
-def test_a_full_webhook_whose_receiver_rejects_everything_takes_only_a_few_messages_more(start, client, receiver):
-    receiver.answer = lambda _request: 400
-    broker = start(receiver.webhook(events=PUBLISHES, buffer={"disk-bytes": 100_000}))
-    device = client(broker, "c")
-    assert device.publish("t", b"x" * 200_000, qos=1).reason < 0x80
-    until(lambda: device.publish("t", b"trial", qos=1).reason < 0x80, "the first trial is taken")
-    assert [device.publish("t", b"trial", qos=1).reason < 0x80 for _ in range(5)] == [True, True, True, False, False]
-    receiver.answer = lambda _request: 200
-    receiver.await_events(5)
 
 
 def test_a_retry_after_is_a_problem_although_another_request_succeeds(start, client, receiver):

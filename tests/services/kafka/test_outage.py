@@ -11,6 +11,7 @@ import pytest
 
 from harness import DEADLINE, V5, unique
 from harness.outputs.kafka_bridge import await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered
+from harness.problems import await_problem
 from harness.servers.kafka import Kafka
 from harness.waiting import await_fact
 from harness.wire import PUBACK, Wire, publish
@@ -107,12 +108,11 @@ def test_a_kafka_that_stands_still_is_given_up_after_write_timeout(own_kafka, br
     broker, _ = bridged(own_kafka.address(), options={"topic": topic, "write-timeout": 1})
     one = client(broker)
     await_sent(broker, 1)
-    # a Kafka that was slow to answer may have caused the same line already
-    mark = broker.log_mark()
     own_kafka.process.send_signal(signal.SIGSTOP)
     try:
         assert set(publish_numbered(one, "a", range(500))) == {0x10}
-        broker.await_line("cannot reach Kafka", "write-timeout", since=mark)
+        await_problem(broker, "cannot reach Kafka", "write-timeout")
+        broker.await_line("cannot reach Kafka", "write-timeout")
     finally:
         own_kafka.process.send_signal(signal.SIGCONT)
     await_empty(broker, DEADLINE * 2)

@@ -1,90 +1,99 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An output that rejected messages have filled finds out that its receiver takes others."""
+"""The one rule of blame, for each kind of output: a refused message is set aside at once, and a receiver that refused all heals."""
 
-import contextlib
+import itertools
 
 import pytest
 
-from harness.bridges.brokers import bridge, rule
-from harness.bridges.unruly import REFUSE, Remote
-from harness.outputs import kinds
-from harness.outputs.cases import each
-from harness.outputs.site import SIZE
-from harness.wire import PUBLISH
+from harness.outputs import refusing
+from harness.outputs.refusing import BAD, GOOD, LIMIT
 
-# The receivers reject messages of the usual size, and accept those of this one.
-SMALL = 100
-# A limit of the bytes would leave room, since it does not count those that a sink or a bridge has in flight.
-FEW_MESSAGES = {"mqtt": {"limits": {"queue-messages": 200}}}
-
-
-class PickyBridge(kinds.Connecting):
-    name = "bridge/hub"
-
-    def __init__(self):
-        self._remote = Remote(judge=lambda packet: REFUSE if packet.kind == PUBLISH and len(packet.payload) > SIZE else None)
-        super().__init__(self._remote.bridge_port)
-        self.enter_context(contextlib.closing(self._remote))
-
-    def settings(self, _directory):
-        return {"mqtt": {"bridges": [bridge(self._link.port, rule(kinds.FILTER), notifications=False)]}}
-
-    def received(self):
-        return [kinds.key_in(message.payload.decode()) for message in self._remote.messages]
+KINDS = ("webhook", "kafka")
+# the size of the site, and what befalls the node with the queue while the receiver refuses
+FATES = [(1, "calm"), (3, "calm"), (1, "kill"), (3, "kill"), (3, "lost")]
+TABLE = pytest.mark.parametrize(
+    ("kind", "size", "fate"),
+    [pytest.param(kind, *fate, marks=[pytest.mark.full] * (fate != FATES[0])) for kind, fate in itertools.product(KINDS, FATES)],
+)
 
 
 @pytest.fixture
 def output(kind, stack, request, tmp_path):
-    if kind == "sink":
-        return stack.enter_context(kinds.Sink(request.getfixturevalue("postgres"), tmp_path, bytes_max=SIZE))
-    if kind == "bridge":
-        return stack.enter_context(PickyBridge())
-    webhook = stack.enter_context(kinds.Webhook())
-    webhook.keys["buffer"] = {"disk-bytes": 10 * SIZE}
-    webhook.receiver.answer = lambda request: 422 if any(len(event["payload"]) > SIZE for event in request.events) else 200
-    return webhook
+    makers = {
+        "sink": lambda: refusing.Sink(request.getfixturevalue("postgres"), tmp_path),
+        "webhook": refusing.Webhook,
+        "kafka": lambda: refusing.Kafka(request.getfixturevalue("kafka")),
+    }
+    output = stack.enter_context(makers[kind]())
+    output.take(LIMIT)
+    return output
 
 
-def filled(new_site, output, size):
-    """The site, and the place of a node that refuses. Its receiver has returned."""
-    site = new_site(size, output, blocks=FEW_MESSAGES)
-    site.publish()
-    place = (site.holder(output) + (not output.is_local)) % size
-    site.fill(place, name="broken")
+def letter_count(site):
+    return sum(node.metric("corqtt_dead_letters") for node in site.living)
+
+
+def deliver(site, output, fate):
+    """Gives the receiver the backlog. The fate strikes at the first dead letter."""
+    place = site.holder(output)
     output.open(site)
-    return site, place
+    site.until(lambda: letter_count(site), "a message is set aside")
+    if fate == "kill":
+        site.nodes[place].kill()
+        site.start(place)
+    elif fate == "lost":
+        site.lose(place)
 
 
-def is_open(site, output):
-    return {of["state"] for of in site.queues(output)} == {"open"}
+def verify(site, output, fate, good, bad):
+    received = output.await_keys(good)
+    assert set(received) == set(good)
+    if fate == "calm" or output.is_exactly_once:
+        assert len(received) == len(good)
+    site.until(lambda: site.total(output, "count") == 0, "the queue is empty")
+    site.until(lambda: output.letters(site) == set(bad), "just the bad messages are dead letters")
+    assert fate != "calm" or not bad or site.until(lambda: letter_count(site) == len(bad), "each is one dead letter")
+    return received
 
 
-def verify_that_it_has_room_again(site, output, place, good):
-    output.await_keys(good)
-    site.until(lambda: is_open(site, output), "the rejected messages are set aside")
-    # another node has yet to learn of the room
-    output.await_keys(site.until(lambda: site.offer(1, place, name="later", size=SMALL), "a later message is taken"))
-    assert sum(node.metric("corqtt_dead_letters") for node in site.nodes) > 0
+@TABLE
+@pytest.mark.parametrize("count", [300, pytest.param(20_000, marks=pytest.mark.full)])
+def test_the_messages_behind_a_run_of_bad_ones_arrive(new_site, output, size, fate, count):
+    site = new_site(size, output)
+    bad, good = site.publish(count, size=BAD), site.publish(110, size=GOOD)
+    deliver(site, output, fate)
+    output.verify_order(verify(site, output, fate, good, bad))
 
 
-@each(("sink", "bridge"), in_ci="bridge")
-def test_an_output_full_of_rejected_messages_takes_a_good_one(new_site, output, size):
-    site, place = filled(new_site, output, size)
-    good = site.until(lambda: site.offer(1, place, name="good", size=SMALL), "a good message is taken")
-    verify_that_it_has_room_again(site, output, place, good)
+@TABLE
+def test_scattered_bad_messages_cost_only_themselves(new_site, output, size, fate):
+    site, good, bad = new_site(size, output), [], []
+    for _ in range(5 if fate == "calm" else 50):
+        bad += site.publish(1, size=BAD)
+        good += site.publish(99, size=GOOD)
+    deliver(site, output, fate)
+    output.verify_order(verify(site, output, fate, good, bad))
 
 
-@each(("sink", "bridge", "webhook"), sizes=[1])
-def test_a_publisher_whose_trials_were_rejected_too_gets_through_once_it_is_mended(new_site, output, size):
-    site, place = filled(new_site, output, size)
-    for _ in range(4):
-        site.until(lambda: site.offer(1, place, name="broken"), "a trial is taken")
-    good = site.until(lambda: site.offer(1, place, name="broken", size=SMALL), "a good message is taken")
-    verify_that_it_has_room_again(site, output, place, good)
+@TABLE
+def test_a_receiver_that_has_refused_everything_gets_it_all_without_a_command(new_site, output, size, fate):
+    output.take(0)
+    site = new_site(size, output)
+    good = site.publish(100 if fate == "calm" else 2000, size=GOOD)
+    deliver(site, output, fate)
+    # after a crash, the receiver heals while the queue still has messages that are dead letters already
+    if fate == "calm":
+        site.until(lambda: output.letters(site) == set(good), "all are set aside")
+    output.take(LIMIT)
+    verify(site, output, fate, good, bad=[])
 
 
-@each(("sink", "webhook"), sizes=[1])
-def test_a_good_qos_0_message_gets_into_an_output_full_of_rejected_ones(new_site, output, size):
-    site, place = filled(new_site, output, size)
-    site.until(lambda: site.publish(1, place, name="good", qos=0, size=SMALL) and is_open(site, output), "there is room again")
-    assert {key[:2] for key in output.received()} == {("good", 0)}
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_refused_message_waits_in_its_queue_while_the_dead_letters_have_no_room(new_site, output):
+    site = new_site(1, output, blocks={"mqtt": {"limits": {"queued-bytes": 400_000}}})
+    bad = site.publish(110, size=BAD)
+    deliver(site, output, "calm")
+    site.until(lambda: site.says("a refused message waits"), "status says why the queue waits")
+    assert 0 < letter_count(site) < len(bad)
+    output.take(10 * BAD)
+    verify(site, output, "calm", good=bad, bad=[])

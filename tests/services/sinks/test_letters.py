@@ -124,11 +124,6 @@ def test_a_webhooks_letters_are_selected_by_tenant_and_keep_their_order(start_sh
     def publish(tenant, client_id, payload):
         site.publish("t", payload, client_id=client_id, to=door(site.broker, tenant))
 
-    def is_all_set_aside():
-        # only an event that is accepted later makes dead letters of the others
-        publish(None, "witness", "good")
-        return sizes(site) == {source: 21}
-
     with contextlib.closing(Receiver().open()) as receiver:
         source, webhook = "webhook/backend", receiver.webhook(events=["message.publish"], topics=["t"], tenant="*")
         reject("hopeless", "mended")
@@ -137,7 +132,7 @@ def test_a_webhooks_letters_are_selected_by_tenant_and_keep_their_order(start_sh
             publish("bolt", f"c{number}", "hopeless")
         for tenant, client_id in (("bolt", "c0"), ("bolt", "last"), ("acme", "c0"), (None, "c0")):
             publish(tenant, client_id, "mended")
-        until(is_all_set_aside, bool, "21 dead letters")
+        until(lambda: sizes(site), {source: 21}.__eq__, "21 dead letters")
         reject("hopeless")
         resend = functools.partial(site.resend_all, source=source)
         assert (sizes(site, tenant="acme"), resend(tenant="acme")) == ({source: 1}, (1, 0))

@@ -80,6 +80,10 @@ impl Metrics {
         self.of_logs(|spool| Some(spool.size)).into_iter().sum()
     }
 
+    pub(crate) fn count_retried(&self, entries: usize) {
+        self.retried.fetch_add(entries as u64, Relaxed);
+    }
+
     pub(crate) fn count_damaged(&self, bytes: u64) {
         if bytes > 0 {
             self.disk_errors.fetch_add(1, Relaxed);

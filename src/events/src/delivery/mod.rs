@@ -3,19 +3,21 @@
 //!
 //! ```text
 //!          chunks            loans
-//! spools ─────────► Queue ─────────► Reader ──► Exporter ──► Kafka, HTTP, the shards or a hook
-//!        ◄─────────  (one for each lane)
+//! spools ─────────► Queue ─────────► Reader ──► Exporter ──► Sender ──► Receiver (Kafka or HTTP)
+//!        ◄─────────  (one for each lane)      └──────► the shards or a hook
 //!          "remove"
 //! ```
 
 mod buffer_file;
 mod entry;
+mod health;
 mod lanes;
 mod loan;
 mod metrics;
 mod oldest;
 mod queue;
 mod reader;
+mod sender;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
@@ -27,11 +29,14 @@ use tokio::sync::watch;
 
 pub(crate) use self::buffer_file::BufferFile;
 pub(crate) use self::entry::{Entry, Origin};
+pub use self::health::Health;
+pub(crate) use self::health::{Problem, Wording};
 use self::lanes::Lanes;
 pub(crate) use self::loan::Loan;
 pub use self::metrics::Metrics;
 use self::queue::Queue;
 pub(crate) use self::reader::{Exporter, Reader};
+pub(crate) use self::sender::{Pass, Receiver, Reply, Sender, Sequence};
 use crate::lists::Lists;
 use crate::spools::Spools;
 

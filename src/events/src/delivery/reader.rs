@@ -138,11 +138,6 @@ impl Reader {
         loan.decode(&self.metrics, item)
     }
 
-    /// Counts unsent entries below [`Loan::dropped_below`].
-    pub(crate) fn count_dropped(&self, entries: u64) {
-        self.metrics.output().count_dropped(entries);
-    }
-
     pub(crate) fn is_stopping(&self) -> bool {
         self.orders.borrow().is_stopping
     }

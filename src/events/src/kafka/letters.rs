@@ -5,7 +5,7 @@ use corqtt_port::bridge::{Action, Event, Kind};
 use corqtt_port::kernel::wall_ms;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::dead_letters::{Content, DeadLetter, NotResent};
+use crate::dead_letters::{Content, DeadLetter, NewLetter, NotResent};
 use crate::delivery::{Entry, Origin};
 
 /// An encoded entry, and who waits to hear whether Kafka has taken it.
@@ -31,13 +31,10 @@ impl Resender {
     }
 }
 
-/// The letter of a rejected event, and the namespace of its tenant. A publish's payload is the letter's.
-pub(super) fn letter_of(
-    origin: Origin<'_>,
-    event: &[u8],
-    reason: String,
-) -> Option<(DeadLetter, Option<String>)> {
-    let (mut event, mut payload, mut encoded) = (Event::decode(event)?.0, &[][..], Vec::new());
+/// The letter of a rejected event. A publish's payload is the letter's.
+pub(super) fn letter_of(origin: Origin<'_>, event: &[u8], reason: String) -> NewLetter {
+    let (mut event, _) = Event::decode(event).expect("it was decoded to be sent");
+    let (mut payload, mut encoded) = (&[][..], Vec::new());
     if let Kind::Action(Action::Publish(publish)) = &mut event.kind {
         payload = std::mem::take(&mut publish.payload);
     }
@@ -55,7 +52,11 @@ pub(super) fn letter_of(
         content,
         payload: payload.to_vec(),
     };
-    Some((letter, tenant))
+    NewLetter {
+        letter,
+        tenant,
+        is_retried: true,
+    }
 }
 
 pub(super) fn decode(entry: &[u8]) -> Option<Entry<'_>> {

@@ -5,16 +5,15 @@
 
 mod client;
 mod config;
-mod health;
 mod ineffective;
 mod letters;
 mod metrics;
 mod outlet;
 mod partitioner;
 mod producer;
+mod receiver;
 mod record;
 mod routes;
-mod sender;
 
 use std::sync::Arc;
 
@@ -27,7 +26,7 @@ use crate::spools::Spools;
 pub use config::Config;
 pub use letters::Resender;
 pub use metrics::Metrics;
-use outlet::{Blocked, KafkaOutlet};
+use outlet::KafkaOutlet;
 
 /// The running bridge.
 #[derive(Debug)]
@@ -57,36 +56,22 @@ impl Kafka {
         for warning in config.selector().warnings() {
             log::warn!("{warning}");
         }
-        let place = format!(
-            "topic {} at {}",
-            config.routes.default_topic,
-            config.kafka.brokers.join(", ")
-        );
         let queue = delivery::Metrics::new(outputs.get(name), false);
-        let metrics = Arc::new(Metrics::new(
-            queue.clone(),
-            place,
-            config.selector().clone(),
-        ));
+        let metrics = Arc::new(Metrics::new(queue.clone(), &config));
+        let lanes = Vec::from_iter(config.routes.other_topics().into_iter().map(str::to_owned));
         let options = Options {
-            lanes: config
-                .routes
-                .other_topics()
-                .into_iter()
-                .map(str::to_owned)
-                .collect(),
+            lanes: lanes.clone(),
             old: BufferFile::open(&config.directory.join("bridge.redb"), &config.node, &queue)?,
             ..Options::new("kafka-producer")
         };
         let outlet = KafkaOutlet {
-            output: queue.output().clone(),
-            blocked: Arc::new(Blocked::new(&config)),
+            metrics: metrics.clone(),
+            lanes,
             config: config.clone(),
         };
         let parts = producer::Parts {
             config,
             metrics: metrics.clone(),
-            blocked: outlet.blocked.clone(),
             dead_letters,
         };
         let (resend_to, resends) = mpsc::channel(1);

@@ -2,49 +2,28 @@
 //! Which events the shards give to Kafka, and in which lanes.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 
 use corqtt_codec::namespace;
 use corqtt_port::bridge::{Action, Event, Kind};
 use corqtt_shards::outputs::{Outlet, Output};
 
 use super::config::Config;
+use super::metrics::Metrics;
 
 /// It is not named after its Kafka topic, so that correcting `kafka-options.topic` keeps the order of a backlog.
 const DEFAULT_LANE: &str = "";
 
-/// The lanes whose Kafka topics fail while another works. Written by the producers' thread, read by the shards.
-#[derive(Debug)]
-pub(super) struct Blocked(Vec<(String, AtomicBool)>);
-
-impl Blocked {
-    pub(super) fn new(config: &Config) -> Self {
-        let lanes = [DEFAULT_LANE]
-            .into_iter()
-            .chain(config.routes.other_topics());
-        Self(lanes.map(|name| (name.to_owned(), false.into())).collect())
-    }
-
-    /// `are_up` says for each lane whether Kafka accepts its records. While none is up, none is blocked.
-    pub(super) fn update(&self, are_up: impl Iterator<Item = bool> + Clone) {
-        let is_any_up = are_up.clone().any(|is_up| is_up);
-        for ((_, is_blocked), is_up) in self.0.iter().zip(are_up) {
-            is_blocked.store(is_any_up && !is_up, Relaxed);
-        }
-    }
-}
-
 #[derive(Clone, Debug)]
 pub(super) struct KafkaOutlet {
     pub(super) config: Arc<Config>,
-    pub(super) output: Arc<Output>,
-    pub(super) blocked: Arc<Blocked>,
+    pub(super) metrics: Arc<Metrics>,
+    /// Those beside the default one, in the order of their readers.
+    pub(super) lanes: Vec<String>,
 }
 
 impl Outlet for KafkaOutlet {
     fn output(&self) -> &Arc<Output> {
-        &self.output
+        self.metrics.queue().output()
     }
 
     fn takes_topic(&self, topic: &str) -> bool {
@@ -82,7 +61,8 @@ impl Outlet for KafkaOutlet {
     }
 
     fn is_blocked(&self, _client_id: &str, topic: Option<&str>) -> bool {
-        let (lane, mut lanes) = (self.lane(topic), self.blocked.0.iter());
-        lanes.any(|(name, is_blocked)| name == lane && is_blocked.load(Relaxed))
+        let lane = self.lane(topic);
+        let other = self.lanes.iter().position(|name| name == lane);
+        self.metrics.health.is_blocked(other.map_or(0, |at| at + 1))
     }
 }

@@ -4,27 +4,26 @@
 //! A partition has one outstanding request at a time, and the next [`Loan`] is taken only when all of this one is delivered
 //! or rejected. That keeps the order within a partition through retries.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
+use std::cell::Cell;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use corqtt_platform::backoff::Backoff;
+use corqtt_platform::delivery::NotAccepted;
 use futures_util::future::{join, join_all};
 use tokio::sync::mpsc;
 
 use super::client::{Failure, Kafka, METADATA_AGE_MAX};
 use super::config::Config;
-use super::health::Health;
 use super::letters::{self, Resend};
 use super::metrics::{Cause, Metrics};
-use super::outlet::Blocked;
 use super::partitioner::Partitioner;
+use super::receiver::{Item, LeaderReceiver};
 use super::record::Presence;
-use super::sender::{Item, Partition, Sender};
-use crate::dead_letters::{DeadLetter, DeadLetters, NotResent};
-use crate::delivery::{Entry, Exporter, Loan, Reader};
+use crate::dead_letters::{DeadLetters, NotResent};
+use crate::delivery::{Entry, Exporter, Loan, Pass, Reader, Receiver, Sender, Sequence};
 
 const LOAN_BYTES: usize = 1 << 20;
 /// After a loan smaller than [`LINGER_BELOW_BYTES`] the producer waits this long, so that requests are not tiny.
@@ -40,28 +39,26 @@ const BACKOFF: Backoff = Backoff {
 pub(super) struct Parts {
     pub(super) config: Arc<Config>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) blocked: Arc<Blocked>,
     pub(super) dead_letters: Arc<DeadLetters>,
 }
 
 /// Runs a producer for each lane, and one for the dead letters that are sent again.
 pub(super) async fn run(parts: &Parts, readers: &[Reader], mut resends: mpsc::Receiver<Resend>) {
-    let (config, metrics) = (parts.config.clone(), parts.metrics.clone());
-    let health = RefCell::new(Health::new(
-        config,
-        metrics,
-        parts.blocked.clone(),
-        readers.len(),
-    ));
-    let producer = |reader| Producer::new(parts, &health, reader);
+    let sender = |reader| Sender::new(reader, &parts.metrics.health, &parts.dead_letters, BACKOFF);
+    let senders = Vec::from_iter(readers.iter().map(sender));
+    let producer = |sender| Producer::new(&parts.config, sender);
     let resend = async {
-        let mut producer = producer(&readers[0]);
+        let mut producer = producer(&senders[0]);
         while let Some((entry, reply_to)) = resends.recv().await {
             let _ = reply_to.send(producer.resend(&entry).await);
         }
     };
     join(
-        join_all(readers.iter().map(|reader| reader.feed(producer(reader)))),
+        join_all(
+            senders
+                .iter()
+                .map(|sender| sender.reader.feed(producer(sender))),
+        ),
         resend,
     )
     .await;
@@ -69,17 +66,14 @@ pub(super) async fn run(parts: &Parts, readers: &[Reader], mut resends: mpsc::Re
 
 #[derive(Debug)]
 struct Producer<'a> {
-    parts: &'a Parts,
-    health: &'a RefCell<Health>,
-    reader: &'a Reader,
+    config: &'a Config,
+    sender: &'a Sender<'a>,
     probe_after: Duration,
     kafka: Kafka<'a>,
     /// By topic. A queue has entries for several topics only if the routes changed since they were stored.
     partitioners: HashMap<&'a str, Partitioner>,
-    /// Failures by cause since the last record was sent.
-    failures: HashMap<Cause, u32>,
-    /// The dead letters of the last attempt, each with its tenant.
-    rejected: RefCell<Vec<(DeadLetter, Option<String>)>>,
+    /// Failures since the last record was sent.
+    failures: u32,
 }
 
 impl Exporter for Producer<'_> {
@@ -88,7 +82,12 @@ impl Exporter for Producer<'_> {
     }
 
     async fn deliver(&mut self, loan: &Loan) {
-        self.produce(loan).await;
+        let sender = self.sender;
+        let items = (sender.reader).decode(loan, |offset, stored| self.item(offset, stored));
+        let mut pending = VecDeque::from_iter(&items);
+        sender
+            .repeat(async |_| self.pass(loan, &mut pending).await)
+            .await;
         self.probe_after = METADATA_AGE_MAX;
     }
 
@@ -110,72 +109,59 @@ impl Exporter for Producer<'_> {
 }
 
 impl<'a> Producer<'a> {
-    fn new(parts: &'a Parts, health: &'a RefCell<Health>, reader: &'a Reader) -> Self {
+    fn new(config: &'a Config, sender: &'a Sender<'a>) -> Self {
         Self {
-            parts,
-            health,
-            reader,
+            config,
+            sender,
             probe_after: Duration::ZERO,
-            kafka: Kafka::new(&parts.config.kafka),
+            kafka: Kafka::new(&config.kafka),
             partitioners: HashMap::new(),
-            failures: HashMap::new(),
-            rejected: RefCell::default(),
+            failures: 0,
         }
     }
 
     /// Asks for the queue's topic. Returns the time until the next probe.
     async fn check_topic(&mut self) -> Duration {
-        let routes = &self.parts.config.routes;
+        let routes = &self.config.routes;
         let others = routes.other_topics();
         let own = self
+            .sender
             .reader
             .position
             .checked_sub(1)
             .and_then(|at| others.get(at));
         let topic = own.copied().unwrap_or(&routes.default_topic);
         match self.kafka.leaders(topic).await {
-            Err(failure) => self.failed(topic, &failure),
+            Err(failure) => {
+                self.failed(topic, &failure);
+                BACKOFF.pause(self.failures - 1)
+            }
             Ok(_) => {
-                self.succeeded();
+                self.failures = 0;
+                self.sender.report_answer();
                 METADATA_AGE_MAX
             }
         }
     }
 
-    /// Returns when each entry is in Kafka, a dead letter, or dropped by its queue.
-    async fn produce(&mut self, loan: &Loan) {
-        let items = self
-            .reader
-            .decode(loan, |offset, stored| self.item(offset, stored));
-        let mut pending: Vec<_> = items.iter().collect();
+    /// Sends until each entry is in Kafka, a dead letter or dropped by its queue, or until an attempt fails.
+    async fn pass(&mut self, loan: &Loan, pending: &mut VecDeque<&Item<'a, '_>>) -> Pass {
+        let mut pass = Pass::Fruitless;
         loop {
-            let head = loan.dropped_below();
-            let dropped = pending.drain(..pending.partition_point(|item| item.offset < head));
-            self.reader.count_dropped(dropped.count() as u64);
-            let Some(topic) = pending.first().map(|item| item.topic) else {
-                return;
+            self.sender
+                .forget_dropped(pending, |item| item.offset < loan.dropped_below());
+            let Some(topic) = pending.front().map(|item| item.topic) else {
+                return Pass::Done;
             };
-            let was_stopping = self.reader.is_stopping();
-            let outcome = self.attempt(topic, &mut pending).await;
-            let letters = self.rejected.take();
-            if !letters.is_empty() {
-                self.parts
-                    .dead_letters
-                    .clone()
-                    .put(format!("kafka/{topic}"), letters)
-                    .await;
+            let before = pending.len();
+            let outcome = self.attempt(topic, loan, pending).await;
+            if pending.len() < before {
+                (self.failures, pass) = (0, Pass::Partial);
             }
-            let Err(failure) = outcome else {
-                self.succeeded();
-                continue;
-            };
-            let retried = &self.parts.metrics.queue.retried;
-            retried.fetch_add(pending.len() as u64, Relaxed);
-            let pause = self.failed(topic, &failure);
-            if was_stopping && self.is_lasting(failure.cause) {
-                self.reader.give_up();
+            if let Err(failure) = outcome {
+                self.failed(topic, &failure);
+                return pass;
             }
-            self.reader.pause(pause, was_stopping).await;
         }
     }
 
@@ -184,21 +170,44 @@ impl<'a> Producer<'a> {
         let entry = letters::decode(entry)
             .ok_or_else(|| NotResent::Refused("it cannot be read".to_owned()))?;
         let item = self.item(0, entry);
-        let mut pending = vec![&item];
-        if self.attempt(item.topic, &mut pending).await.is_err() {
+        let mut answer = self.send_alone(&item).await;
+        if matches!(answer, Err(NotAccepted::Failed(_))) {
             self.kafka.forget_leaders();
             self.kafka.disconnect();
-            let outcome = self.attempt(item.topic, &mut pending).await;
-            outcome.map_err(|failure| NotResent::Unavailable(failure.error))?;
+            answer = self.send_alone(&item).await;
         }
-        self.rejected
-            .take()
-            .pop()
-            .map_or(Ok(()), |(letter, _)| Err(NotResent::Refused(letter.reason)))
+        answer.map_err(|answer| match answer {
+            NotAccepted::Refused(reason) => NotResent::Refused(reason),
+            NotAccepted::Failed(failure) => NotResent::Unavailable(failure.error),
+        })?;
+        self.sender.health.metrics().sent.fetch_add(1, Relaxed);
+        Ok(())
+    }
+
+    async fn send_alone(&mut self, item: &Item<'a, '_>) -> Result<(), NotAccepted<Failure>> {
+        let leaders = self.kafka.leaders(item.topic).await;
+        let leaders = leaders.map_err(NotAccepted::Failed)?;
+        let partitioner = self.partitioners.entry(item.topic).or_default();
+        let own = leaders[item.assign(partitioner, self.config, leaders.len())];
+        let found = self.kafka.brokers().find(|(id, _)| **id == own);
+        let mut receiver = LeaderReceiver {
+            leader: found
+                .ok_or_else(|| NotAccepted::Failed(Failure::no_leader()))?
+                .1,
+            config: self.config,
+            health: self.sender.health,
+            topic: item.topic,
+            source: &source_of(item.topic),
+        };
+        loop {
+            if let Some(reply) = receiver.send(&[&[item]]).await.pop() {
+                return reply.answer;
+            }
+        }
     }
 
     fn item<'loan>(&self, offset: u64, stored: Entry<'loan>) -> Item<'a, 'loan> {
-        let routes = &self.parts.config.routes;
+        let routes = &self.config.routes;
         let presence = Presence::of(&stored.event, stored.origin.node);
         let entry = stored.event.into_written().into();
         let route = routes.find(&entry);
@@ -210,6 +219,7 @@ impl<'a> Producer<'a> {
             presence,
             route,
             topic: route.map_or(&routes.default_topic, |route| &route.topic),
+            partition: Cell::new(0),
             is_restamped: Cell::new(false),
         }
     }
@@ -218,88 +228,76 @@ impl<'a> Producer<'a> {
     async fn attempt(
         &mut self,
         topic: &'a str,
-        pending: &mut Vec<&Item<'a, '_>>,
+        loan: &Loan,
+        pending: &mut VecDeque<&Item<'a, '_>>,
     ) -> Result<(), Failure> {
-        let leaders = self.kafka.leaders(topic).await?;
-        let (config, count, before) = (&*self.parts.config, leaders.len(), pending.len());
-        let empty = |index| Partition {
-            index,
-            items: Vec::new(),
-        };
-        let mut partitions: Vec<_> = (0..).map(empty).take(count).collect();
+        let (config, sender, source) = (self.config, self.sender, &*source_of(topic));
+        let leaders = self.kafka.leaders(topic).await;
+        let leaders =
+            leaders.inspect_err(|_| sender.health.metrics().count_retried(pending.len()))?;
+        let mut partitions = Vec::from_iter(leaders.iter().map(|_| Sequence::default()));
         let partitioner = self.partitioners.entry(topic).or_default();
-        for item in pending.extract_if(.., |item| item.topic == topic) {
-            let at = partitioner.choose(&item.entry, item.presence, item.route, config, count);
-            partitions[at].items.push(item);
-        }
+        pending.retain(|item| {
+            if item.topic == topic {
+                let at = item.assign(partitioner, config, leaders.len());
+                partitions[at].pending.push_back(*item);
+            }
+            item.topic != topic
+        });
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for (partition, leader) in partitions.iter_mut().zip(leaders) {
-            if !partition.items.is_empty() {
+            if !partition.pending.is_empty() {
                 by_leader.entry(leader).or_default().push(partition);
             }
         }
 
-        let sender = Sender {
-            config,
-            metrics: &self.parts.metrics,
-            health: self.health,
-            topic,
-            rejected: &self.rejected,
-        };
-        let brokers = self.kafka.brokers();
-        let sends =
-            brokers.filter_map(|(id, leader)| Some(sender.send(leader, by_leader.remove(id)?)));
+        let sends = self.kafka.brokers().filter_map(|(id, leader)| {
+            let (partitions, health) = (by_leader.remove(id)?, sender.health);
+            let mut receiver = LeaderReceiver {
+                leader,
+                config,
+                health,
+                topic,
+                source,
+            };
+            let is_dropped = |item: &&Item<'_, '_>| item.offset < loan.dropped_below();
+            Some(async move { sender.advance(&mut receiver, partitions, is_dropped).await })
+        });
         let mut results = join_all(sends).await;
         if !by_leader.is_empty() {
             results.push(Err(Failure::no_leader()));
         }
-        pending.extend(partitions.into_iter().flat_map(|each| each.items));
-        pending.sort_by_key(|item| item.offset);
-        if pending.len() < before {
-            self.failures.clear();
-        }
+        results.push(
+            sender
+                .set_aside(source, &mut partitions)
+                .await
+                .map_err(Failure::from),
+        );
+        pending.extend(partitions.into_iter().flat_map(|each| each.pending));
+        pending.make_contiguous().sort_by_key(|item| item.offset);
         results.into_iter().collect()
     }
 
-    fn succeeded(&mut self) {
-        self.failures.clear();
-        self.health.borrow_mut().succeeded(self.reader.position);
-    }
-
-    /// Returns the time to wait before the next attempt.
-    fn failed(&mut self, topic: &str, failure: &Failure) -> Duration {
-        let cause = failure.cause;
+    fn failed(&mut self, topic: &str, failure: &Failure) {
         self.kafka.forget_leaders();
-        if cause == Cause::Connection {
+        if failure.cause == Cause::Connection {
             self.kafka.disconnect();
         }
-        let times = self.failures.entry(cause).or_default();
-        let pause = BACKOFF.pause(*times);
-        *times = times.saturating_add(1);
-        if self.is_lasting(cause) {
+        self.failures = self.failures.saturating_add(1);
+        if self.failures > failure.usual_count() {
             if matches!(
-                cause,
+                failure.cause,
                 Cause::Connection | Cause::MissingTopic | Cause::Kafka
             ) {
                 self.kafka.change_contact();
             }
-            let mut health = self.health.borrow_mut();
-            health.failed(self.reader.position, topic, failure);
+            let problem = failure.problem(topic, &self.config.kafka.brokers);
+            self.sender.report_failure(problem);
         }
-        pause
     }
+}
 
-    /// Whether `cause` has come up more often than it does with a healthy Kafka.
-    fn is_lasting(&self, cause: Cause) -> bool {
-        let usual = match cause {
-            // a connection can die unnoticed while it is idle
-            Cause::Connection => 1,
-            // asking for a topic creates it, and leaders take a moment to start or change
-            Cause::MissingTopic | Cause::Kafka => 5,
-            Cause::Authentication | Cause::Authorization | Cause::Quota => 0,
-        };
-        self.failures
-            .get(&cause)
-            .is_some_and(|times| *times > usual)
-    }
+/// A topic's name among the sources of dead letters.
+fn source_of(topic: &str) -> String {
+    format!("kafka/{topic}")
 }

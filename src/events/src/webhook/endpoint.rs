@@ -3,19 +3,26 @@
 
 use std::error::Error;
 use std::fmt;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use corqtt_platform::delivery::{self, Answer};
+use corqtt_platform::delivery::{self, NotAccepted};
 use corqtt_port::kernel::wall_ms;
+use corqtt_port::locks::lock;
 use corqtt_settings::WebhookSettings;
 use corqtt_tls as tls;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 use reqwest::{Client, ClientBuilder, Proxy, Response, StatusCode, Url, redirect};
+use tokio::sync::Semaphore;
 
 use super::signature::Secrets;
+use crate::dead_letters::NoRoom;
 
+/// The statuses that blame a request's body (RFC 9110, 15.5). Any other is a failure.
+const REFUSALS: [u16; 3] = [400, 413, 422];
 /// The body of an answer is read only to keep the connection, within these bounds.
 const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIME_MAX: Duration = Duration::from_secs(1);
@@ -24,14 +31,19 @@ const IDLE_MAX: Duration = Duration::from_secs(4);
 /// An operator waits for the answer to a test.
 const TEST_MAX: Duration = Duration::from_secs(10);
 
-/// A webhook's settings, with the files that they name.
+/// A webhook's settings, with the files that they name, and the pause that its receiver has asked for. A reload replaces it.
 pub struct Endpoint {
     settings: WebhookSettings,
     url: Url,
     secrets: Option<Secrets>,
     client: Client,
-    /// Tests run on another thread, whose connections the exporter must not depend on.
-    test_client: Client,
+    /// Tests and resent dead letters come from other threads, whose connections the exporter must not depend on.
+    side_client: Client,
+    /// A permit for each request that the exporter may have under way.
+    turns: Semaphore,
+    /// The end of a `Retry-After`.
+    not_before: Mutex<Instant>,
+    is_paused: AtomicBool,
 }
 
 impl Endpoint {
@@ -55,7 +67,7 @@ impl Endpoint {
             .transpose()
             .ok()
             .context("proxy: expected a URL like http://HOST:3128")?;
-        let client = |timeout, idle_max| {
+        let client = |idle_max| {
             // the environment's proxy is not used
             proxy
                 .iter()
@@ -65,9 +77,8 @@ impl Endpoint {
                 .user_agent(concat!("corqtt/", env!("CARGO_PKG_VERSION")))
                 .default_headers(headers.clone())
                 .redirect(redirect::Policy::none())
-                .timeout(timeout)
                 // is divided among the host's addresses
-                .connect_timeout(timeout)
+                .connect_timeout(settings.timeout)
                 .pool_idle_timeout(IDLE_MAX)
                 .pool_max_idle_per_host(idle_max)
                 .build()
@@ -80,8 +91,11 @@ impl Endpoint {
                 .as_deref()
                 .map(Secrets::read)
                 .transpose()?,
-            client: client(settings.timeout, settings.concurrency)?,
-            test_client: client(settings.timeout.min(TEST_MAX), 0)?,
+            client: client(settings.concurrency)?,
+            side_client: client(1)?,
+            turns: Semaphore::new(settings.concurrency),
+            not_before: Instant::now().into(),
+            is_paused: false.into(),
         })
     }
 
@@ -89,18 +103,89 @@ impl Endpoint {
         &self.settings
     }
 
+    pub(super) const fn turns(&self) -> &Semaphore {
+        &self.turns
+    }
+
+    /// For how long the receiver wants no request.
+    pub(super) fn held_for(&self) -> Option<Duration> {
+        match self.is_paused() {
+            true => Some(Duration::MAX),
+            false => lock(&self.not_before).checked_duration_since(Instant::now()),
+        }
+    }
+
+    /// The receiver has answered 410.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused.load(Relaxed)
+    }
+
+    /// Returns whether it was paused.
+    pub(super) fn end_pause(&self) -> bool {
+        self.is_paused.swap(false, Relaxed)
+    }
+
+    pub(super) async fn post(&self, id: u128, body: Vec<u8>) -> Result<(), NotAccepted<Failure>> {
+        let outcome = self.request(&self.client, self.settings.timeout, id, body);
+        self.sort(outcome.await)
+    }
+
+    pub(super) async fn resend(&self, id: u128, event: &[u8]) -> Result<(), NotAccepted<Failure>> {
+        let outcome = self.request(
+            &self.side_client,
+            self.settings.timeout,
+            id,
+            self.body_of(event),
+        );
+        self.sort(outcome.await)
+    }
+
     /// Returns the status of a success.
-    pub(super) async fn post(&self, id: u128, body: Vec<u8>) -> Result<u16, Failure> {
-        self.post_with(&self.client, id, body).await
+    pub(super) async fn test(&self, id: u128, event: &[u8]) -> Result<u16, Failure> {
+        let timeout = self.settings.timeout.min(TEST_MAX);
+        self.request(&self.side_client, timeout, id, self.body_of(event))
+            .await
     }
 
-    pub(super) async fn post_test(&self, id: u128, body: Vec<u8>) -> Result<u16, Failure> {
-        self.post_with(&self.test_client, id, body).await
+    fn body_of(&self, event: &[u8]) -> Vec<u8> {
+        match self.settings.batch {
+            1 => event.to_vec(),
+            _ => [b"[", event, b"]"].concat(),
+        }
     }
 
-    async fn post_with(&self, client: &Client, id: u128, body: Vec<u8>) -> Result<u16, Failure> {
+    /// Also begins the pause that the answer asks for.
+    fn sort(&self, outcome: Result<u16, Failure>) -> Result<(), NotAccepted<Failure>> {
+        let Err(failure) = outcome else { return Ok(()) };
+        let Failure::Status {
+            status,
+            retry_after,
+        } = failure
+        else {
+            return Err(NotAccepted::Failed(failure));
+        };
+        if let Some(pause) = retry_after {
+            let mut not_before = lock(&self.not_before);
+            *not_before = (Instant::now() + pause).max(*not_before);
+        }
+        if status == StatusCode::GONE && !self.is_paused.swap(true, Relaxed) {
+            log::error!(webhook = self.settings.name; "a webhook is paused, since its receiver answers 410 Gone; its events wait until SIGHUP or a successful test");
+        }
+        Err(match REFUSALS.contains(&status.as_u16()) {
+            true => NotAccepted::Refused(failure.to_string()),
+            false => NotAccepted::Failed(failure),
+        })
+    }
+
+    async fn request(
+        &self,
+        client: &Client,
+        timeout: Duration,
+        id: u128,
+        body: Vec<u8>,
+    ) -> Result<u16, Failure> {
         let (id, now_secs) = (format!("msg_{id:032x}"), wall_ms() / 1000);
-        let mut request = client.post(self.url.clone());
+        let mut request = client.post(self.url.clone()).timeout(timeout);
         if let Some(secrets) = &self.secrets {
             request = request.header("webhook-signature", secrets.sign(&id, now_secs, &body));
         }
@@ -152,42 +237,33 @@ pub(super) enum Failure {
         status: StatusCode,
         retry_after: Option<Duration>,
     },
+    /// The receiver has refused an event, and its dead letter has no room.
+    NoRoom(NoRoom),
 }
 
 impl Failure {
-    /// Whether the answer says that the body is wrong. A wrong secret can get the same answer.
-    pub(super) const fn is_rejection(&self) -> bool {
-        matches!(self, Self::Status { status, .. } if matches!(status.as_u16(), 400 | 413 | 422))
-    }
-
-    /// Whether any other body would fail too.
-    pub(super) const fn is_outage(&self) -> bool {
+    /// Its label in the metrics.
+    pub(super) const fn cause(&self) -> &'static str {
         match self {
-            Self::Connection(_) => true,
-            Self::Closed | Self::Timeout => false,
-            Self::Status { status, .. } => matches!(status.as_u16(), 401 | 410 | 429 | 502 | 503),
+            Self::Connection(_) | Self::Closed => "connection",
+            Self::Timeout => "timeout",
+            Self::Status { .. } | Self::NoRoom(_) => "status",
         }
-    }
-
-    pub(super) const fn answer(&self) -> Answer {
-        match self.is_rejection() {
-            true => Answer::Refused,
-            false => Answer::NotNow,
-        }
-    }
-
-    /// Whether the receiver wants no further request.
-    pub(super) const fn is_gone(&self) -> bool {
-        matches!(self, Self::Status { status, .. } if status.as_u16() == 410)
     }
 
     /// Whether the request's events can be the cause, so that others may pass.
     pub(super) const fn may_depend_on_events(&self) -> bool {
         match self {
             Self::Connection(_) => false,
-            Self::Timeout | Self::Closed => true,
+            Self::Timeout | Self::Closed | Self::NoRoom(_) => true,
             Self::Status { status, .. } => !matches!(status.as_u16(), 410 | 429),
         }
+    }
+}
+
+impl From<NoRoom> for Failure {
+    fn from(no_room: NoRoom) -> Self {
+        Self::NoRoom(no_room)
     }
 }
 
@@ -215,6 +291,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Connection(cause) => f.write_str(cause),
+            Self::NoRoom(no_room) => no_room.fmt(f),
             Self::Closed => f.write_str("the connection ended without an answer; check the scheme in url, tls.client-cert and the receiver's log"),
             Self::Timeout => f.write_str("no answer in time; check the receiver, or raise timeout"),
             Self::Status { status, .. } => {

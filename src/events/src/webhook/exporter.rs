@@ -6,27 +6,28 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use corqtt_platform::backoff::Backoff;
-use corqtt_port::kernel;
 use corqtt_settings::sources::EVERY_TENANT;
 use foldhash::{HashMap, HashSet};
 use futures_util::{StreamExt, stream};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::courier::Courier;
+use super::Webhook;
 use super::group::{Failing, Group, Item, by_client, groups};
+use super::receiver::HttpReceiver;
 use super::waiting::Waiting;
-use crate::delivery::{Exporter, Loan, Origin, Reader};
+use crate::delivery::{Exporter, Loan, Origin, Pass, Reader};
 use crate::json::{self, Medium};
 
 /// The size of a loan with `batch: 1`, with batches, and at most while requests fail.
 const LOAN_BYTES: usize = 128 << 10;
 const BATCHED_LOAN_BYTES: usize = 2 << 20;
 const GROWN_LOAN_BYTES: usize = 4 << 20;
-const BACKOFF: Backoff = Backoff {
+pub(super) const BACKOFF: Backoff = Backoff {
     min: Duration::from_millis(50),
     max: Duration::from_secs(5),
 };
@@ -42,61 +43,68 @@ const MANY_FAILING_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct HttpExporter<'a> {
-    pub(super) courier: &'a Courier<'a>,
-    pub(super) waiting: &'a Waiting,
-    pub(super) reader: &'a Reader,
+    receiver: HttpReceiver<'a>,
+    webhook: &'a Webhook,
+    waiting: &'a Waiting,
+    reader: &'a Reader,
 }
 
 impl Exporter for HttpExporter<'_> {
     fn loan_bytes(&self) -> usize {
-        match self.courier.endpoint().settings().batch {
+        match self.webhook.endpoint().settings().batch {
             1 => LOAN_BYTES,
             _ => BATCHED_LOAN_BYTES,
         }
     }
 
     async fn deliver(&mut self, loan: &Loan) {
-        let (mut left, mut lent_bytes, mut fruitless_passes) = (Vec::new(), loan.bytes(), 0);
-        let accepted_before = self.courier.accepted();
+        let (mut left, mut lent_bytes, sender) = (Vec::new(), loan.bytes(), self.receiver.sender);
+        let accepted_before = sender.accepted();
         self.add(loan, &mut left);
-        loop {
-            let (accepted, was_stopping) = (self.courier.accepted(), self.reader.is_stopping());
-            self.try_groups(loan, &mut left).await;
-            // the loan of a full output cannot grow, and no later event would show that the receiver works
-            let is_crowded = self.courier.accepted() > accepted_before
-                && self.reader.metrics().output().used_part() >= CROWDED_PART;
-            self.move_to_waiting(&mut left, is_crowded || lent_bytes >= GROWN_LOAN_BYTES)
-                .await;
-            self.courier
-                .health()
-                .set_held_up(left.iter().any(|group| group.failures() > 1));
-            if left.is_empty() {
-                return;
-            }
-            if self.courier.accepted() > accepted {
-                fruitless_passes = 0;
-            }
-            let pause = BACKOFF.jittered(fruitless_passes, kernel::random().unwrap_or_default());
-            fruitless_passes = fruitless_passes.saturating_add(1);
-            self.courier.pause(pause, was_stopping).await;
+        let pass = async |pauses: u32| {
             if (left.iter().any(|group| persists(group).is_some())
-                || fruitless_passes > 1 && self.is_shared() && are_few_tenants(&left))
+                || pauses > 1 && self.is_shared() && are_few_tenants(&left))
                 && let Some(room @ 1..) = GROWN_LOAN_BYTES.checked_sub(lent_bytes)
                 && let Some(more) = self.reader.extend_loan(room).await
             {
                 lent_bytes += more.bytes();
                 self.add(&more, &mut left);
             }
-        }
+            let accepted = sender.accepted();
+            self.try_groups(loan, &mut left).await;
+            // the loan of a full output cannot grow, and no later event would show that the receiver works
+            let is_crowded = sender.accepted() > accepted_before
+                && self.reader.metrics().output().used_part() >= CROWDED_PART;
+            self.move_to_waiting(&mut left, is_crowded || lent_bytes >= GROWN_LOAN_BYTES)
+                .await;
+            let is_held_up = left.iter().any(|group| group.failures() > 1);
+            self.webhook.is_held_up.store(is_held_up, Relaxed);
+            match left.is_empty() {
+                true => Pass::Done,
+                false if sender.accepted() > accepted => Pass::Partial,
+                false => Pass::Fruitless,
+            }
+        };
+        sender.repeat(pass).await;
     }
 }
 
-impl HttpExporter<'_> {
+impl<'a> HttpExporter<'a> {
+    pub(super) const fn new(receiver: HttpReceiver<'a>) -> Self {
+        Self {
+            receiver,
+            webhook: receiver.webhook,
+            waiting: &receiver.webhook.waiting,
+            reader: receiver.sender.reader,
+        }
+    }
+
     /// Puts a loan's events behind those of their clients, or into new groups.
     fn add(&self, loan: &Loan, left: &mut Vec<Group>) {
         let items = left.iter().enumerate().flat_map(|(at, group)| {
             group
-                .items
+                .events
+                .pending
                 .iter()
                 .map(move |item| (item.client_id.clone(), at))
         });
@@ -104,13 +112,13 @@ impl HttpExporter<'_> {
         let (mut new, mut behind, has_waiting) = (Vec::new(), Vec::new(), !self.waiting.is_empty());
         for item in self.render(loan) {
             match group_of.get(&item.client_id) {
-                Some(at) => left[*at].items.push_back(item),
+                Some(at) => left[*at].events.pending.push_back(item),
                 None if has_waiting && self.is_aside(&item.client_id) => behind.push(item),
                 None => new.push(item),
             }
         }
         left.extend(by_client(behind));
-        left.extend(groups(new, self.courier.endpoint().settings().batch));
+        left.extend(groups(new, self.webhook.endpoint().settings().batch));
     }
 
     fn render(&self, loan: &Loan) -> Vec<Item> {
@@ -141,8 +149,8 @@ impl HttpExporter<'_> {
 
     /// Tries the groups, those with the fewest failures first. A receiver that takes nothing gets only some.
     async fn try_groups(&self, loan: &Loan, left: &mut Vec<Group>) {
-        let concurrency = self.courier.endpoint().settings().concurrency;
-        let (accepted, failed) = (self.courier.accepted(), &Cell::new(0));
+        let concurrency = self.webhook.endpoint().settings().concurrency;
+        let (accepted, failed) = (self.receiver.sender.accepted(), &Cell::new(0));
         left.sort_by_key(Group::failures);
         if left.iter().any(|group| group.failures() > 0) {
             take_turns(left);
@@ -150,16 +158,18 @@ impl HttpExporter<'_> {
         stream::iter(left.iter_mut())
             .for_each_concurrent(concurrency, |group| async move {
                 let is_down = failed.get() >= concurrency.max(FEW_CLIENTS)
-                    && self.courier.accepted() == accepted;
-                if !is_down && !self.is_aside(&group.items[0].client_id) {
-                    self.courier.advance(group, || loan.dropped_below()).await;
-                    failed.update(|count| count + usize::from(!group.items.is_empty()));
+                    && self.receiver.sender.accepted() == accepted;
+                if !is_down && !self.is_aside(group.client_id()) {
+                    let is_dropped = |item: &Item| item.position < loan.dropped_below();
+                    self.receiver.advance(group, is_dropped).await;
+                    failed.update(|count| count + usize::from(!group.is_empty()));
                 }
             })
             .await;
+        self.receiver.set_aside(left).await;
         for group in std::mem::take(left) {
             match persists(&group) {
-                _ if group.items.is_empty() => {}
+                _ if group.is_empty() => {}
                 Some(_) => left.extend(group.split()),
                 None => left.push(group),
             }
@@ -173,7 +183,7 @@ impl HttpExporter<'_> {
     }
 
     fn is_shared(&self) -> bool {
-        let endpoint = self.courier.endpoint();
+        let endpoint = self.webhook.endpoint();
         endpoint.settings().selection.tenant.as_deref() == Some(EVERY_TENANT)
     }
 
@@ -181,11 +191,9 @@ impl HttpExporter<'_> {
         let are_few = is_loan_full
             && (left.len() <= FEW_CLIENTS || self.is_shared() && are_few_tenants(left));
         let are_many = is_loan_full && left.len() + self.waiting.client_count() <= MANY_CLIENTS;
-        let is_singled_out = |failing: &Failing| {
-            self.courier.accepted() > failing.accepted && !failing.last.is_rejection()
-        };
+        let is_singled_out = |failing: &Failing| self.receiver.sender.accepted() > failing.accepted;
         let moves = |group: &mut Group| {
-            self.is_aside(&group.items[0].client_id)
+            self.is_aside(group.client_id())
                 || persists(group).is_some_and(|failing| {
                     failing.since.elapsed() >= FAILING_MAX && (are_few || is_singled_out(failing))
                         || are_many && failing.since.elapsed() >= MANY_FAILING_MAX

@@ -2,7 +2,6 @@
 //! Events that are sent one request after the other. A client's events are all in one group, which keeps their order.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -13,13 +12,14 @@ use foldhash::HashMap;
 use tokio::time::Instant;
 
 use super::endpoint::Failure;
+use crate::delivery::Sequence;
 
 /// A batch takes no further event once its body has this size. Many servers refuse more than 1 MiB.
 const BODY_BYTES: usize = 512 << 10;
 
 #[derive(Debug)]
 pub(super) struct Item {
-    /// The position in its loan, or the id in its client's list.
+    /// The position in its loan, or the index in a page of its client's list.
     pub(super) position: u64,
     /// A hash of the event and of its first node and offset, so it is the same after a restart or a hand-over.
     pub(super) id: u128,
@@ -59,36 +59,48 @@ pub(super) struct Failing {
     pub(super) last: Failure,
     pub(super) count: u32,
     pub(super) since: Instant,
-    /// How many requests the receiver had accepted at the first failure of this kind.
+    /// How many events the receiver had accepted at the first failure.
     pub(super) accepted: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    pub(super) items: VecDeque<Item>,
+    pub(super) events: Sequence<Item>,
     pub(super) failing: Option<Failing>,
 }
 
 impl Group {
+    /// Of its first event.
+    pub(super) fn client_id(&self) -> &str {
+        self.events
+            .pending
+            .front()
+            .map_or("", |item| &item.client_id)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.events.pending.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.events.pending.is_empty()
+    }
+
     /// The namespace of its first event's client, or else that client's id: whose trouble its failures may be.
     pub(super) fn tenant_or_client(&self) -> &str {
-        let client_id = self.items.front().map_or("", |item| &item.client_id);
-        namespace::split_id(client_id).0.unwrap_or(client_id)
+        namespace::split_id(self.client_id())
+            .0
+            .unwrap_or_else(|| self.client_id())
     }
 
     pub(super) fn failures(&self) -> u32 {
         self.failing.as_ref().map_or(0, |failing| failing.count)
     }
 
-    /// Whether the receiver has rejected its first event at the last attempt.
-    pub(super) fn is_rejected(&self) -> bool {
-        matches!(&self.failing, Some(failing) if failing.last.is_rejection())
-    }
-
     /// One group for each client. The first one keeps the failures.
     pub(super) fn split(self) -> Vec<Self> {
-        let mut groups = by_client(self.items);
-        groups.sort_unstable_by_key(|group| group.items[0].position);
+        let mut groups = by_client(self.events.pending);
+        groups.sort_unstable_by_key(|group| group.events.pending[0].position);
         if let Some(first) = groups.first_mut() {
             first.failing = self.failing;
         }
@@ -119,19 +131,20 @@ pub(super) fn request<'a>(
 /// Clients share a group as long as it fits into one batch. The longest groups come first, since they take longest.
 pub(super) fn groups(items: Vec<Item>, batch: usize) -> Vec<Group> {
     let mut clients = by_client(items);
-    clients.sort_unstable_by_key(|group| (Reverse(group.items.len()), group.items[0].position));
+    clients.sort_unstable_by_key(|group| (Reverse(group.len()), group.events.pending[0].position));
     let mut groups: Vec<Group> = Vec::new();
     for client in clients {
         match groups.last_mut() {
-            Some(last) if last.items.len() + client.items.len() <= batch => {
-                last.items.extend(client.items)
+            Some(last) if last.len() + client.len() <= batch => {
+                last.events.pending.extend(client.events.pending)
             }
             _ => groups.push(client),
         }
     }
     for group in &mut groups {
         group
-            .items
+            .events
+            .pending
             .make_contiguous()
             .sort_unstable_by_key(|item| item.position);
     }
@@ -144,7 +157,8 @@ pub(super) fn by_client(items: impl IntoIterator<Item = Item>) -> Vec<Group> {
         groups
             .entry(item.client_id.clone())
             .or_default()
-            .items
+            .events
+            .pending
             .push_back(item);
     }
     groups.into_values().collect()

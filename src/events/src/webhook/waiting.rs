@@ -7,21 +7,22 @@
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
+use std::slice;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use corqtt_codec::namespace;
 use corqtt_platform::backoff::Backoff;
 use corqtt_port::locks::lock;
-use corqtt_shards::outputs::{Size, Trials};
+use corqtt_shards::outputs::Size;
 use foldhash::{HashMap, HashSet};
 use futures_util::{StreamExt, stream};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::courier::Courier;
 use super::endpoint::Failure;
 use super::group::{Group, Item};
-use crate::delivery::Reader;
+use super::receiver::HttpReceiver;
+use crate::delivery::Pass;
 use crate::lists::{ALL, Lists, Value};
 use crate::migration::ListsFile;
 use crate::spools::RETRY;
@@ -29,16 +30,15 @@ use crate::spools::RETRY;
 const CLIENTS_MAX: usize = 10_000;
 /// How many clients are tried at a time, and how much of each one's events is read at a time.
 const CLIENTS_AT_ONCE: usize = 16;
-const PAGE_BYTES: u64 = 256 << 10;
-/// A rejected event is judged by those behind it, so its page has more, and a few events even if they are large.
-const REJECTED_PAGE_BYTES: u64 = 2 << 20;
-const REJECTED_PAGE_MIN: Size = Size {
-    count: 1 + Trials::PER_SOURCE as u64,
-    bytes: 32 << 20,
+const PAGE: Size = Size {
+    count: u64::MAX,
+    bytes: 256 << 10,
 };
+/// So many events find room whatever their size.
+const FEW_EVENTS: usize = 32;
 /// How long one client catches up before all have their turn again.
 const TURN_MAX: Duration = Duration::from_secs(1);
-const BACKOFF: Backoff = Backoff {
+pub(super) const BACKOFF: Backoff = Backoff {
     min: Duration::from_secs(1),
     max: Duration::from_secs(5),
 };
@@ -113,14 +113,14 @@ impl Waiting {
 
     /// Takes over groups of one client each. False if there is no room for them.
     pub(super) async fn add(&self, groups: &[Group]) -> bool {
-        let items = groups.iter().flat_map(|group| &group.items);
+        let items = groups.iter().flat_map(|group| &group.events.pending);
         let values = Vec::from_iter(
             items.map(|item| encode(&item.client_id, &[&item.id.to_be_bytes(), &item.json])),
         );
         let bytes: u64 = values.iter().map(|(_, value)| value.len() as u64).sum();
         // The JSON is larger than the entries that it replaces, and those may fill the output already. A few events at a time are
-        // large ones, which grow little, or trials, which must get behind the rejected event.
-        let has_room = values.len() <= Trials::MAX
+        // large ones, which grow little.
+        let has_room = values.len() <= FEW_EVENTS
             || (self.lists.output().bytes_max())
                 .is_none_or(|limit| self.bytes() + bytes <= 2 * limit);
         let is_added = has_room
@@ -135,105 +135,115 @@ impl Waiting {
     }
 
     /// Never returns.
-    pub(super) async fn retry(&self, courier: &Courier<'_>, reader: &Reader) {
-        let (failing, mut fruitless_passes) = (&RefCell::new(HashMap::default()), 0);
-        let (mut growth, mut old) = (reader.growth(), self.old.as_ref());
+    pub(super) async fn retry(&self, receiver: HttpReceiver<'_>) {
+        let (failing, sender) = (RefCell::default(), receiver.sender);
+        let (mut growth, mut old) = (sender.reader.growth(), self.old.as_ref());
         loop {
             while self.is_empty() {
                 if let Some(old) = old.take().filter(|_| !self.lists.output().is_stored()) {
                     old.delete().await;
                 }
                 *lock(&self.progress) = Progress::default();
-                fruitless_passes = 0;
                 // every chunk counts as growth, so the pause keeps this from running for each
                 let _ = growth.changed().await;
                 tokio::time::sleep(RETRY).await;
             }
-            reader.await_unpaused().await;
-            lock(&self.progress)
-                .failing_since
-                .get_or_insert_with(Instant::now);
-            let lists = self.lists.sizes();
-            failing
-                .borrow_mut()
-                .retain(|list, _| lists.contains_key(list));
-            lock(&self.progress)
-                .recovered
-                .retain(|list| lists.contains_key(list));
-            stream::iter(lists.into_keys())
-                .for_each_concurrent(CLIENTS_AT_ONCE, |list| async move {
-                    let earlier = failing.borrow_mut().remove(&list);
-                    let still = self
-                        .send_client_turn(courier, &list, earlier.unwrap_or_default())
-                        .await;
-                    if still.is_some() || !self.lists.contains(&list) {
-                        lock(&self.progress).recovered.remove(&list);
-                    }
-                    failing
-                        .borrow_mut()
-                        .extend(still.map(|still| (list, still)));
-                })
+            sender
+                .repeat(async |_| self.try_clients(receiver, &failing).await)
                 .await;
-            lock(&self.progress).hanging = failing
-                .borrow()
-                .values()
-                .filter_map(timed_out_namespace)
-                .collect();
-            if self.failing_clients() == 0 {
-                lock(&self.progress).failing_since = None;
-            } else if lock(&self.progress).recovered.is_empty() {
-                courier.pause(BACKOFF.pause(fruitless_passes), true).await;
-                fruitless_passes = fruitless_passes.saturating_add(1);
-            }
         }
     }
 
-    /// Sends a client's events until none is left, one fails, or its turn ends. Returns the failures, with an empty event of
-    /// the client, if there are any or its list cannot be read now.
+    /// Gives each client a turn. `failing` has the failures of each list.
+    async fn try_clients(
+        &self,
+        receiver: HttpReceiver<'_>,
+        failing: &RefCell<HashMap<Arc<str>, Group>>,
+    ) -> Pass {
+        receiver.sender.reader.await_unpaused().await;
+        lock(&self.progress)
+            .failing_since
+            .get_or_insert_with(Instant::now);
+        let lists = self.lists.sizes();
+        failing
+            .borrow_mut()
+            .retain(|list, _| lists.contains_key(list));
+        lock(&self.progress)
+            .recovered
+            .retain(|list| lists.contains_key(list));
+        stream::iter(lists.into_keys())
+            .for_each_concurrent(CLIENTS_AT_ONCE, |list| async move {
+                let earlier = failing.borrow_mut().remove(&list);
+                let still = self
+                    .send_client_turn(receiver, &list, earlier.unwrap_or_default())
+                    .await;
+                if still.is_some() || !self.lists.contains(&list) {
+                    lock(&self.progress).recovered.remove(&list);
+                }
+                failing
+                    .borrow_mut()
+                    .extend(still.map(|still| (list, still)));
+            })
+            .await;
+        let is_any_failing = self.failing_clients() > 0;
+        let mut progress = lock(&self.progress);
+        progress.hanging = failing
+            .borrow()
+            .values()
+            .filter_map(timed_out_namespace)
+            .collect();
+        progress.failing_since.take_if(|_| !is_any_failing);
+        // a client that catches up must not wait for the pauses of those that fail
+        match is_any_failing && progress.recovered.is_empty() {
+            true => Pass::Fruitless,
+            false => Pass::Done,
+        }
+    }
+
+    /// Sends a client's events until none is left, one stays, or its turn ends. Returns the failures, with an empty event of
+    /// the client, if one stays or its list cannot be read now.
     async fn send_client_turn(
         &self,
-        courier: &Courier<'_>,
+        receiver: HttpReceiver<'_>,
         list: &Arc<str>,
         mut group: Group,
     ) -> Option<Group> {
         let began = Instant::now();
-        group.items.clear();
-        while group.items.is_empty() && began.elapsed() < TURN_MAX {
-            let Ok(values) = self.next_page(list, group.is_rejected()).await else {
+        group.events.pending.clear();
+        while group.is_empty() && began.elapsed() < TURN_MAX {
+            let Ok(mut values) = self.lists.read(slice::from_ref(list), ALL, PAGE).await else {
                 return Some(group);
             };
             values.first()?;
-            group.items.extend(values.iter().filter_map(decode));
-            courier.advance(&mut group, || 0).await;
-            if group.items.is_empty() {
+            group
+                .events
+                .pending
+                .extend((0..).zip(&values).filter_map(decode));
+            receiver.advance(&mut group, |_| false).await;
+            receiver.set_aside(slice::from_mut(&mut group)).await;
+            if group.is_empty() {
                 lock(&self.progress).recovered.insert(list.clone());
             }
-            let done = &values[..values.len() - group.items.len()];
-            if self.lists.remove_each(list, done).await.is_err() {
+            let mut left = group
+                .events
+                .pending
+                .iter()
+                .map(|item| item.position)
+                .peekable();
+            let mut positions = 0..;
+            values.retain(|_| {
+                positions
+                    .next()
+                    .is_some_and(|at| left.next_if_eq(&at).is_none())
+            });
+            if self.lists.remove_each(list, &values).await.is_err() {
                 return Some(Group::default());
             }
         }
-        group.items.truncate(1);
-        group
-            .items
-            .iter_mut()
-            .for_each(|item| item.json = bytes::Bytes::new());
-        group.items.shrink_to_fit();
-        group.failing.is_some().then_some(group)
-    }
-
-    async fn next_page(&self, list: &Arc<str>, is_rejected: bool) -> anyhow::Result<Vec<Value>> {
-        let read = |most| self.lists.read(std::slice::from_ref(list), ALL, most);
-        let bytes = match is_rejected {
-            true => REJECTED_PAGE_BYTES,
-            false => PAGE_BYTES,
-        };
-        let count = u64::MAX;
-        let values = read(Size { count, bytes }).await?;
-        match is_rejected && (values.len() as u64) < REJECTED_PAGE_MIN.count {
-            true => read(REJECTED_PAGE_MIN).await,
-            false => Ok(values),
-        }
+        let mut first = group.events.pending.pop_front()?;
+        first.json = bytes::Bytes::new();
+        group.events.pending = [first].into();
+        Some(group)
     }
 }
 
@@ -248,11 +258,11 @@ fn encode(client_id: &str, parts: &[&[u8]]) -> (String, Vec<u8>) {
     (list_of(client_id), value)
 }
 
-fn decode(value: &Value) -> Option<Item> {
+fn decode((position, value): (u64, &Value)) -> Option<Item> {
     let (client_id, rest) = postcard::take_from_bytes::<&str>(value.bytes()).ok()?;
     let (id, json) = rest.split_first_chunk()?;
     Some(Item {
-        position: value.id,
+        position,
         id: u128::from_be_bytes(*id),
         client_id: Rc::from(client_id),
         json: value.bytes().slice_ref(json),
@@ -261,6 +271,6 @@ fn decode(value: &Value) -> Option<Item> {
 
 /// The namespace of a tenant's client whose request has timed out.
 fn timed_out_namespace(group: &Group) -> Option<String> {
-    let own = namespace::split_id(&group.items.front()?.client_id).0?;
+    let own = namespace::split_id(group.client_id()).0?;
     matches!(group.failing.as_ref()?.last, Failure::Timeout).then(|| own.to_owned())
 }

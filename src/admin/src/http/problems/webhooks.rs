@@ -8,7 +8,7 @@ use super::report_queue;
 
 fn failure(webhook: &Webhook) -> Option<String> {
     let (_, error) = webhook.health().last_error().unwrap_or_default();
-    if webhook.health().is_paused() {
+    if webhook.is_paused() {
         Some(
             "is paused, since its receiver answers 410 Gone; send a test or SIGHUP when it is back"
                 .to_owned(),

@@ -5,18 +5,58 @@ use std::fmt::Display;
 
 use kafka_protocol::ResponseError;
 
+use crate::dead_letters::NoRoom;
+use crate::delivery::Problem;
 use crate::kafka::metrics::Cause;
 
 /// "Not now": the same records may be taken later. A failure never costs a record.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::kafka) struct Failure {
     pub(in crate::kafka) cause: Cause,
     pub(in crate::kafka) error: String,
     /// The next step, for the log.
-    pub(in crate::kafka) advice: &'static str,
+    advice: &'static str,
+}
+
+impl From<NoRoom> for Failure {
+    fn from(no_room: NoRoom) -> Self {
+        Self {
+            cause: Cause::Kafka,
+            error: no_room.to_string(),
+            advice: "or raise the topic's max.message.bytes",
+        }
+    }
 }
 
 impl Failure {
+    /// How often in a row it comes up with a healthy Kafka.
+    pub(in crate::kafka) const fn usual_count(&self) -> u32 {
+        match self.cause {
+            // a connection can die unnoticed while it is idle
+            Cause::Connection => 1,
+            // asking for a topic creates it, and leaders take a moment to start or change
+            Cause::MissingTopic | Cause::Kafka => 5,
+            Cause::Authentication | Cause::Authorization | Cause::Quota => 0,
+        }
+    }
+
+    pub(in crate::kafka) fn problem(&self, topic: &str, brokers: &[String]) -> Problem {
+        let brokers = brokers.join(",");
+        let symptom = match self.cause {
+            Cause::Connection => format!("cannot reach Kafka at {brokers}"),
+            Cause::Authentication => format!("cannot log in to Kafka at {brokers}"),
+            Cause::MissingTopic => {
+                format!("cannot write the Kafka topic {topic}, which does not exist")
+            }
+            _ => format!("cannot write the Kafka topic {topic}"),
+        };
+        Problem {
+            cause: self.cause.label(),
+            error: format!("{symptom} ({}); {}", self.error, self.advice),
+            symptom: symptom + self.advice,
+        }
+    }
+
     pub(super) fn connection(address: &str, error: impl Display) -> Self {
         Self {
             cause: Cause::Connection,

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use corqtt_platform::delivery::{self, SizeLimit, Verdict, judge};
+use corqtt_platform::delivery::{NotAccepted, SizeLimit};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::TopicProduceData;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
@@ -40,14 +40,11 @@ const CLOSES_MAX: u32 = 40;
 /// What became of one batch.
 #[derive(Debug)]
 pub(in crate::kafka) enum Outcome {
-    Stored,
+    Answered(Result<(), NotAccepted<Failure>>),
     /// Nothing was stored, and the next request holds less.
-    Split,
-    /// The batch's only record is unacceptable, for this reason.
-    Rejected(String),
+    RequestTooLarge,
     /// Nothing was stored because of the timestamps at these positions. Empty: the broker did not say which.
     BadTimestamps(Vec<usize>, Failure),
-    Failed(Failure),
 }
 
 #[derive(Debug)]
@@ -153,25 +150,23 @@ impl<'a> Leader<'a> {
     }
 
     fn handle_response(&mut self, request: &Request, response: &ProduceResponse) -> Vec<Outcome> {
-        let (now, mut outcomes) = (Instant::now(), Vec::new());
-        for batch in request.batches() {
+        let (now, mut outcomes, mut is_any_too_large) = (Instant::now(), Vec::new(), false);
+        for (batch, (_, records)) in request.batches().iter().zip(request.counts()) {
             let topics = response.responses.iter();
             let mut answers = topics.flat_map(|topic| &topic.partition_responses);
             let Some(answer) = answers.find(|answer| answer.index == batch.partition) else {
                 let failure = Failure::connection(&self.address, "the answer lacks a partition");
-                outcomes.push(Outcome::Failed(failure));
+                outcomes.push(Outcome::Answered(Err(NotAccepted::Failed(failure))));
                 continue;
             };
-            let outcome = outcome(answer, request.records());
-            if matches!(outcome, Outcome::Split) {
-                // an invalid record says nothing about later batches
-                let is_invalid = answer.error_code == ResponseError::InvalidRecord.code();
-                let held_until = if is_invalid { now } else { now + REFUSAL_HOLD };
-                self.batch_limit.failed(batch.bytes, held_until);
+            let code = ResponseError::try_from_code(answer.error_code);
+            if records > 1 && code.is_some_and(is_too_large) {
+                is_any_too_large = true;
+                self.batch_limit.failed(batch.bytes, now + REFUSAL_HOLD);
             }
-            outcomes.push(outcome);
+            outcomes.push(outcome(answer));
         }
-        if !outcomes.iter().any(|each| matches!(each, Outcome::Split)) {
+        if !is_any_too_large {
             self.batch_limit.succeeded(now);
         }
         outcomes
@@ -209,17 +204,22 @@ impl<'a> Leader<'a> {
     }
 
     fn handle_refused_size(&mut self, request: &Request, frame_bytes: u32) -> Answer {
-        let outcomes = if rejects(request.records()) {
+        let outcomes = if request.records() == 1 {
             self.is_unanswered = false;
-            vec![Outcome::Rejected(format!(
+            let reason = format!(
                 "{} closes the connection at a request of {frame_bytes} bytes (socket.request.max.bytes)",
                 self.address
-            ))]
+            );
+            vec![Outcome::Answered(Err(NotAccepted::Refused(reason)))]
         } else {
             let held_until = Instant::now() + REFUSAL_HOLD;
             self.request_limit.failed(request.bytes(), held_until);
             log::info!(broker = self.address, bytes = frame_bytes; "a request exceeds Kafka's socket.request.max.bytes; the bridge sends smaller ones");
-            request.batches().iter().map(|_| Outcome::Split).collect()
+            request
+                .batches()
+                .iter()
+                .map(|_| Outcome::RequestTooLarge)
+                .collect()
         };
         Answer {
             outcomes,
@@ -260,34 +260,33 @@ impl<'a> Leader<'a> {
     }
 }
 
-/// Whether a refusal of so many records rejects one. Kafka objects only to a record or to a size, so it needs no evidence.
-fn rejects(records: usize) -> bool {
-    judge(delivery::Answer::Invalid, records, false) == Verdict::SetAside
+const fn is_too_large(code: ResponseError) -> bool {
+    matches!(
+        code,
+        ResponseError::MessageTooLarge | ResponseError::RecordListTooLarge
+    )
 }
 
 /// Only three codes blame a record. Every other one, known or not, is a [`Failure`].
-fn outcome(answer: &PartitionProduceResponse, records: usize) -> Outcome {
+fn outcome(answer: &PartitionProduceResponse) -> Outcome {
     use ResponseError as Code;
     let Some(code) = Code::try_from_code(answer.error_code) else {
-        return Outcome::Stored;
+        return Outcome::Answered(Ok(()));
     };
     let culprits = &answer.record_errors;
     let detail = culprits.first().map(|one| &one.batch_index_error_message);
     let message = detail.and_then(Option::as_deref);
     let message = message.or(answer.error_message.as_deref());
     match code {
-        Code::MessageTooLarge | Code::RecordListTooLarge | Code::InvalidRecord => {
-            match rejects(records) {
-                true => Outcome::Rejected(describe(code, message)),
-                false => Outcome::Split,
-            }
+        _ if is_too_large(code) || code == Code::InvalidRecord => {
+            Outcome::Answered(Err(NotAccepted::Refused(describe(code, message))))
         }
         Code::InvalidTimestamp => {
             let positions = culprits.iter().map(|one| one.batch_index.try_into());
             let positions = positions.filter_map(Result::ok).collect();
             Outcome::BadTimestamps(positions, Failure::of_code(code, message))
         }
-        _ => Outcome::Failed(Failure::of_code(code, message)),
+        _ => Outcome::Answered(Err(NotAccepted::Failed(Failure::of_code(code, message)))),
     }
 }
 
@@ -295,19 +294,18 @@ fn outcome(answer: &PartitionProduceResponse, records: usize) -> Outcome {
 mod tests {
     use super::*;
 
-    fn codes_that_reject(records: usize) -> Vec<i16> {
-        let rejects = |code: &i16| {
-            let answer = PartitionProduceResponse::default().with_error_code(*code);
-            matches!(outcome(&answer, records), Outcome::Rejected(_))
-        };
-        (i16::MIN..=i16::MAX).filter(rejects).collect()
-    }
-
     #[test]
-    fn only_a_record_that_is_alone_and_too_large_or_invalid_is_rejected() {
+    fn only_a_record_that_is_too_large_or_invalid_is_refused() {
         use ResponseError::{InvalidRecord, MessageTooLarge, RecordListTooLarge};
+        let refuses = |code: &i16| {
+            let answer = PartitionProduceResponse::default().with_error_code(*code);
+            matches!(
+                outcome(&answer),
+                Outcome::Answered(Err(NotAccepted::Refused(_)))
+            )
+        };
         let expected = [MessageTooLarge, RecordListTooLarge, InvalidRecord];
-        assert_eq!(codes_that_reject(1), expected.map(|code| code.code()));
-        assert!(codes_that_reject(2).is_empty());
+        let refusals = Vec::from_iter((i16::MIN..=i16::MAX).filter(refuses));
+        assert_eq!(refusals, expected.map(|code| code.code()));
     }
 }

@@ -107,7 +107,7 @@ fn describe(webhook: &events::Webhook) -> Webhook {
         signed: settings.secret_file.is_some(),
         batch: settings.batch,
         state: state.to_owned(),
-        paused: health.is_paused(),
+        paused: webhook.is_paused(),
         waiting_clients: webhook.waiting_clients(),
         backlog_bytes: metrics.waiting_bytes() + webhook.waiting_bytes(),
         backlog_age_seconds: webhook.backlog_age_secs(),

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Outputs whose receivers refuse a message above a size. With `take(0)` they refuse everything."""
+
+import json
+
+from harness import unique
+from harness.outputs import kinds
+from harness.problems import LETTERS, letters
+
+# The `size` of a good and of a bad message, and the limit between them.
+GOOD, LIMIT, BAD = 0, 1000, 1200
+
+
+class Refusing:
+    """What the table of refusals needs beyond an `Output`."""
+
+    # A crash or a lost node repeats no message.
+    is_exactly_once = False
+
+    def take(self, bytes_max):
+        raise NotImplementedError
+
+    def payload_in(self, letter):
+        return letter["bytes"].decode()
+
+    def letters(self, site):
+        """The keys of the dead letters. A Kafka letter without a topic is a connect."""
+        admin = site.api()
+        found = (letter for of in admin.get(LETTERS) for letter in letters(admin, of["source"], node=of["node"]))
+        return {kinds.key_in(self.payload_in(letter)) for letter in found if letter["bytes"]}
+
+
+class Sink(Refusing, kinds.Sink):
+    is_exactly_once = True
+
+    def take(self, bytes_max):
+        check = f"ADD CONSTRAINT small CHECK (length(payload) <= {bytes_max}) NOT VALID"
+        self._table.server.sql(f"ALTER TABLE {self._table.name} DROP CONSTRAINT IF EXISTS small, {check}")
+
+
+class Webhook(Refusing, kinds.Webhook):
+    def take(self, bytes_max):
+        self.receiver.answer = lambda request: 422 if any(len(event["payload"]) > bytes_max for event in request.events) else 200
+
+    def payload_in(self, letter):
+        return json.loads(letter["bytes"])["payload"]
+
+
+class Kafka(Refusing, kinds.Kafka):
+    def take(self, bytes_max):
+        self._kafka.admin("set", self._topic, "max.message.bytes", bytes_max)
+        # Kafka has applied the limit once a later topic is listed
+        self._kafka.create(unique("t"))
