@@ -3,7 +3,6 @@
 //! once the database has it.
 
 mod batch;
-mod scout;
 mod worker;
 
 use std::collections::VecDeque;
@@ -17,23 +16,19 @@ use corqtt_codec::{Ack, Packet, PacketId, QoS, ReasonCode};
 use corqtt_platform::backoff::Backoff;
 use corqtt_port::kernel;
 use corqtt_settings::sinks::SinkSettings;
-use corqtt_shards::outputs::OutputKind;
 use corqtt_sinks::{Entry, Failure};
 use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use self::batch::{BATCH_MAX, Batch};
-use self::scout::Scout;
+use self::batch::BATCH_MAX;
 use self::worker::{Work, Worker};
-use super::doubt::Doubt;
 use super::handshake::{self, disconnect};
 use super::letters::Resend;
 use super::link::Incoming;
 use super::local::Local;
 use super::order::Order;
 use super::placement::Placement;
-use super::queue_reader::QueueReader;
 use super::status::{Counts, Skip, Status};
 use super::subscriptions::Change;
 
@@ -44,8 +39,6 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// How often an idle sink asks whether its database is still there.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// A refused message is usually judged by the next batch, so it is no problem at once.
-const OBSTACLE_PATIENCE: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff {
     min: Duration::from_millis(250),
     max: Duration::from_secs(8),
@@ -64,9 +57,6 @@ pub(super) struct SinkDriver<'a> {
     waiting: VecDeque<(Entry, QoS, PacketId)>,
     waiting_bytes: usize,
     arena: BytesMut,
-    /// Why the database takes none of the oldest messages, and since when.
-    obstacle: Option<(String, Instant)>,
-    doubt: Doubt,
     /// The worker is either here or in `job`.
     idle: Option<Worker>,
     job: Option<BoxFuture<'static, (Worker, Result<(), Failure>)>>,
@@ -85,15 +75,9 @@ impl<'a> SinkDriver<'a> {
     ) -> Self {
         // the shard gives any filter of a sink that sink's own topic
         local.change(&Change::subscribe("sink", QoS::ExactlyOnce), false);
-        let host = &placement.host;
-        let scout = Scout::new(QueueReader::new(host, placement.client_id.clone()));
+        let worker = Worker::new(settings.clone(), placement.host.dead_letters.clone());
         Self {
-            idle: Some(Worker::new(
-                settings.clone(),
-                host.dead_letters.clone(),
-                scout,
-            )),
-            doubt: Doubt::new(host, OutputKind::Sink, &settings.name),
+            idle: Some(worker),
             settings,
             status,
             local,
@@ -101,7 +85,6 @@ impl<'a> SinkDriver<'a> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             arena: BytesMut::new(),
-            obstacle: None,
             job: None,
             began: Instant::now(),
             failures: 0,
@@ -136,7 +119,6 @@ impl<'a> SinkDriver<'a> {
                 Ok(()) = orders.changed() => match orders.borrow_and_update().clone() {
                     Order::RunSink(settings) if settings == self.settings => {
                         (self.failures, self.began) = (0, self.began.min(Instant::now()));
-                        self.idle.iter_mut().for_each(|worker| worker.batch.hurry());
                         self.status.settle();
                     }
                     order => return Ok(order),
@@ -225,16 +207,17 @@ impl<'a> SinkDriver<'a> {
     fn next_work(&self) -> (Work, Instant) {
         let is_full =
             self.waiting.len() >= BATCH_MAX / 4 || self.waiting_bytes >= WAITING_BYTES_MAX;
-        let batch = self.idle.as_ref().map(|worker| &worker.batch);
-        let pause = batch.and_then(|batch| batch.fruitless_attempts(!self.waiting.is_empty()));
-        match (self.is_connected, pause) {
+        let has_rest = self
+            .idle
+            .as_ref()
+            .is_some_and(|worker| !worker.batch.is_empty());
+        match self.is_connected {
             // `connected` tells an operator that messages are collected
             _ if self.local.changes_open > 0 => (Work::Connect, Instant::now() + TICK),
-            (false, _) => (Work::Connect, self.began),
-            (true, Some(attempts)) => (Work::Write, self.began + BACKOFF.pause(attempts)),
-            _ if is_full || batch.is_some_and(Batch::has_untried) => (Work::Write, self.began),
-            _ if self.waiting.is_empty() => (Work::Probe, self.began + PROBE_INTERVAL),
-            _ => (Work::Write, self.began + BATCH_INTERVAL),
+            false => (Work::Connect, self.began),
+            true if is_full || has_rest => (Work::Write, self.began),
+            true if self.waiting.is_empty() => (Work::Probe, self.began + PROBE_INTERVAL),
+            true => (Work::Write, self.began + BATCH_INTERVAL),
         }
     }
 
@@ -249,7 +232,10 @@ impl<'a> SinkDriver<'a> {
             self.waiting_bytes -= entry.size();
             worker.batch.push(entry, (qos, id));
         }
-        self.began = Instant::now();
+        // or a stream of dead letters would put the next batch off
+        if !matches!(work, Work::Resend(_)) {
+            self.began = Instant::now();
+        }
         self.job = Some(Box::pin(async move {
             let outcome = worker.run(work).await;
             (worker, outcome)
@@ -263,17 +249,7 @@ impl<'a> SinkDriver<'a> {
         if counts.skipped[Skip::Refused as usize] > 0 {
             self.status.warn(SET_ASIDE.to_owned());
         }
-        let done = worker.batch.take_done();
-        let since = self.obstacle.take().filter(|_| worker.batch.is_stuck());
-        let since = since.map_or_else(Instant::now, |(_, since)| since);
-        self.obstacle = worker.batch.obstacle().map(|why| (why, since));
-        if self.obstacle.is_some() {
-            // an attempt may be long, and its pause follows it
-            self.began = Instant::now();
-        }
-        self.doubt
-            .report(done.len() as u64, self.obstacle.is_some());
-        for (qos, id) in done {
+        for (qos, id) in worker.batch.take_done() {
             let ack = Ack::new(id, ReasonCode::SUCCESS);
             self.local.link.send(&match qos {
                 QoS::ExactlyOnce => Packet::PubRec(ack),
@@ -299,15 +275,9 @@ impl<'a> SinkDriver<'a> {
     }
 
     fn report(&mut self) {
-        self.doubt.report(0, self.obstacle.is_some());
         // lets the rate of an idle sink fall
         self.status
             .add_traffic(&Counts::default(), &Counts::default());
-        let lasting = self
-            .obstacle
-            .iter()
-            .filter(|(_, since)| since.elapsed() >= OBSTACLE_PATIENCE);
-        self.status
-            .set_problems(lasting.map(|(why, _)| why.clone()).collect());
+        self.status.set_problems(Vec::new());
     }
 }

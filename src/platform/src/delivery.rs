@@ -3,13 +3,11 @@
 //! Nothing here does I/O.
 
 mod bisection;
-mod search;
 mod size;
 
 use std::time::{Duration, SystemTime};
 
 pub use self::bisection::Bisection;
-pub use self::search::{Rounds, Search};
 pub use self::size::SizeLimit;
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);

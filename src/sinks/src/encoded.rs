@@ -3,10 +3,9 @@
 
 use std::ops::Range;
 
-use corqtt_platform::delivery::Search;
-use xxhash_rust::xxh3::xxh3_64;
+use corqtt_port::kernel::wall_ms;
 
-use crate::{Entry, Staged};
+use crate::{Entry, Refusal, Staged};
 
 /// A message is named by its position among those that are encoded.
 pub(crate) struct Encoded {
@@ -29,13 +28,12 @@ impl Encoded {
         self.ends.len()
     }
 
-    /// A few messages are taken whatever their size, since a refused one is judged by those behind it.
+    /// `None` also if the output is full.
     pub(crate) fn next_entry<'a>(&mut self, batch: &'a [Entry]) -> Option<&'a Entry> {
-        let is_full = self.len() >= Entry::COMPANY_MIN
-            && self
-                .ends
-                .last()
-                .is_some_and(|(end, _)| *end >= self.bytes_max);
+        let is_full = self
+            .ends
+            .last()
+            .is_some_and(|(end, _)| *end >= self.bytes_max);
         let entry = batch.get(self.staged.taken).filter(|_| !is_full)?;
         self.staged.taken += 1;
         Some(entry)
@@ -50,7 +48,11 @@ impl Encoded {
                 self.ends.push((end, index));
                 self.staged.written += 1;
             }
-            Err(why) => self.staged.refused.push((index, why)),
+            Err(reason) => self.staged.refused.push(Refusal {
+                index,
+                reason,
+                at_ms: None,
+            }),
         }
         self.len() > before
     }
@@ -59,45 +61,36 @@ impl Encoded {
         self.ends[at].1
     }
 
-    pub(crate) fn range(&self, at: usize) -> Range<usize> {
-        at.checked_sub(1).map_or(0, |before| self.ends[before].0)..self.ends[at].0
+    /// Where these messages are in the encoder's output.
+    pub(crate) fn range(&self, messages: Range<usize>) -> Range<usize> {
+        let start = |at: usize| at.checked_sub(1).map_or(0, |before| self.ends[before].0);
+        start(messages.start)..start(messages.end)
     }
 
-    pub(crate) fn search(&self, batch: &[Entry], attempt: usize) -> Search {
-        let hash = |topic: &str| xxh3_64(topic.as_bytes());
-        let topic = |entry: &Entry| entry.stamp().map_or(0, |stamp| hash(stamp.topic));
-        let kinds = self.ends.iter().map(|(_, index)| topic(&batch[*index]));
-        Search::new(kinds.collect(), attempt)
-    }
-
-    /// The database has refused a request. `verdict` is the message that is set aside.
-    pub(crate) fn refused(&mut self, verdict: Option<usize>, why: String) {
-        match verdict {
-            Some(at) => {
-                self.staged.written -= 1;
-                self.staged.refused.push((self.ends[at].1, why));
-            }
-            None => self.staged.obstacle = why,
+    /// The database has accepted so many messages, of which an upsert has stored nothing of `ignored`.
+    pub(crate) fn handle_acceptance(&mut self, messages: u64, ignored: u64) {
+        self.staged.written -= ignored;
+        self.staged.ignored += ignored;
+        if ignored < messages {
+            self.staged.accepted_ms = Some(wall_ms());
         }
     }
 
-    /// An upsert has taken so many messages, and stored nothing of them.
-    pub(crate) const fn count_ignored(&mut self, messages: u64) {
-        self.staged.written -= messages;
-        self.staged.ignored += messages;
+    /// The database has refused this message alone.
+    pub(crate) fn handle_refusal(&mut self, at: usize, reason: String) {
+        self.staged.written -= 1;
+        self.staged.refused.push(Refusal {
+            index: self.entry_index(at),
+            reason,
+            at_ms: Some(wall_ms()),
+        });
     }
 
-    /// Whether the database has taken every message.
-    pub(crate) const fn is_all_taken(&self) -> bool {
-        self.staged.written + self.staged.ignored == self.ends.len() as u64
-    }
-
-    /// Takes the messages that the search has left waiting.
-    pub(crate) fn end(&mut self, waiting: &[usize]) {
-        self.staged.waiting = waiting.iter().map(|at| self.ends[*at].1).collect();
-        self.staged.written -= waiting.len() as u64;
-        self.staged.refused.sort_unstable();
+    pub(crate) fn into_staged(self) -> Staged {
+        let mut staged = self.staged;
+        staged.refused.sort_by_key(|refusal| refusal.index);
         // one message that is too large by itself says nothing about the size of a batch
-        self.staged.is_too_large &= self.is_all_taken();
+        staged.is_too_large &= staged.written + staged.ignored == self.ends.len() as u64;
+        staged
     }
 }

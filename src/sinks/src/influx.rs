@@ -5,16 +5,16 @@ pub(crate) mod line;
 mod passed_on;
 mod syntax;
 
-use std::collections::HashSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow};
-use corqtt_platform::delivery::{Rounds, retry_after};
+use corqtt_platform::delivery::retry_after;
 use corqtt_settings::side_file::{padding_hint, read_secret};
 use corqtt_settings::sinks::{InfluxTarget, Selection, SinkSettings, Source};
 use corqtt_tls as tls;
-use futures_util::future::try_join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use jiff::tz::TimeZone;
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::{Client, StatusCode, redirect};
@@ -26,7 +26,10 @@ use crate::{Entry, Failure, Staged, identity, not_now, shown, zone};
 /// A line can be hundreds of times as long as its payload.
 const TEXT_BYTES_MAX: usize = 8 << 20;
 const ANSWER_BYTES_MAX: usize = 16 << 10;
-const SUSPECTS_MAX: usize = 64;
+/// The statuses that InfluxDB's API gives to malformed, conflicting or too many points. Any other is a failure.
+const REFUSALS: [u16; 3] = [400, 413, 422];
+/// InfluxDB 3 accepts requests only once a second, so the halves of a refused batch go side by side.
+const REQUESTS_MAX: usize = 32;
 /// Below the keep-alive time of common servers, so that few requests meet a connection that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(4);
 
@@ -36,8 +39,6 @@ pub(crate) struct Influx {
     selection: Selection,
     secret: Option<String>,
     zone: TimeZone,
-    /// The shapes of refused points. They go in requests of their own, so that the others are written only once.
-    suspects: HashSet<u64>,
 }
 
 struct Reply {
@@ -57,40 +58,6 @@ impl Reply {
     fn reason(&self) -> String {
         let status = self.status.as_u16();
         format!("status {status}: {}", shown(&self.text, 300))
-    }
-}
-
-/// What the server has answered to the requests of one batch.
-#[derive(Default)]
-struct Answers {
-    /// The messages of each accepted request.
-    accepted: Vec<Vec<usize>>,
-    /// Each with the message that is set aside.
-    refusals: Vec<(Option<usize>, String)>,
-    is_too_large: bool,
-}
-
-impl Answers {
-    fn add(&mut self, messages: Vec<usize>, reply: &Reply, verdict: Option<usize>) {
-        if reply.is_accepted() {
-            return self.accepted.push(messages);
-        }
-        self.is_too_large |= reply.status == StatusCode::PAYLOAD_TOO_LARGE && messages.len() > 1;
-        self.refusals.push((verdict, reply.reason()));
-    }
-
-    /// The accepted messages to write once more, since the server may have broken between an acceptance and the refusals.
-    /// Messages with times of their own can be one point, so all are repeated: the requests of a round have no order.
-    fn to_repeat(&self, has_own_times: bool) -> Vec<usize> {
-        if self.refusals.is_empty() {
-            return Vec::new();
-        }
-        let mut messages = self.accepted.concat();
-        messages.sort_unstable();
-        match has_own_times && self.accepted.len() > 1 && !self.is_too_large {
-            true => messages,
-            false => Vec::from_iter(messages.pop()),
-        }
     }
 }
 
@@ -132,7 +99,6 @@ impl Influx {
             selection: settings.selection.clone(),
             secret,
             zone: zone(settings)?,
-            suspects: HashSet::new(),
         })
     }
 
@@ -149,13 +115,8 @@ impl Influx {
         self.post(String::new()).await.map(drop)
     }
 
-    pub(crate) async fn write(
-        &mut self,
-        batch: &[Entry],
-        attempt: usize,
-    ) -> Result<Staged, Failure> {
-        let (mut text, mut shapes, mut encoded) =
-            (String::new(), Vec::new(), Encoded::new(TEXT_BYTES_MAX));
+    pub(crate) async fn write(&self, batch: &[Entry]) -> Result<Staged, Failure> {
+        let (mut text, mut encoded) = (String::new(), Encoded::new(TEXT_BYTES_MAX));
         while let Some(entry) = encoded.next_entry(batch) {
             if entry.is_set_aside {
                 continue;
@@ -164,56 +125,53 @@ impl Influx {
             let count = entry.stamp().and_then(|stamp| {
                 points.push_all(&self.selection, (stamp, entry.payload()), &mut text)
             });
-            match encoded.add(count, text.len()) {
-                true => shapes.push(points.shape),
-                false => text.truncate(start),
+            if !encoded.add(count, text.len()) {
+                text.truncate(start);
             }
         }
-        let mut search = encoded.search(batch, attempt);
-        search.suspect(|at| self.suspects.contains(&shapes[at]));
-        let lines = |messages: &[usize]| -> String {
-            let lines = messages.iter().map(|at| &text[encoded.range(*at)]);
-            lines.collect()
-        };
-        let (mut rounds, mut answers) = (Rounds::new(search), Answers::default());
-        while let Some(requests) = rounds.next_round().map(<[_]>::to_vec) {
-            let posts = requests.iter().map(|messages| self.post(lines(messages)));
-            let replies = try_join_all(posts).await?;
-            let verdicts = rounds.answered(&Vec::from_iter(replies.iter().map(Reply::is_accepted)));
-            for ((messages, reply), verdict) in requests.into_iter().zip(replies).zip(verdicts) {
-                self.update_suspects(&shapes, &messages, &reply, verdict);
-                answers.add(messages, &reply, verdict);
-            }
-        }
+        let mut accepted = self.post_in_halves(&text, &mut encoded).await?;
+        // messages with times of their own can be one point, of which the last must stay
         let has_own_times = self.target.takes_lines || self.target.time.source != Source::Arrived;
-        let repeated = answers.to_repeat(has_own_times);
-        if !repeated.is_empty() {
-            let reply = self.post(lines(&repeated)).await?;
+        if has_own_times && accepted.len() > 1 && !encoded.staged.is_too_large {
+            accepted.sort_by_key(|lines| lines.start);
+            let reply = self
+                .post(accepted.into_iter().map(|lines| &text[lines]).collect())
+                .await?;
             if !reply.is_accepted() {
                 return Err(Failure::NotNow(self.advise(reply.status, &reply.text)));
             }
         }
-        encoded.staged.is_too_large = answers.is_too_large;
-        for (verdict, why) in answers.refusals {
-            encoded.refused(verdict, why);
-        }
-        encoded.end(&rounds.into_waiting());
-        Ok(encoded.staged)
+        Ok(encoded.into_staged())
     }
 
-    /// Updates the suspected shapes with the answer to a request.
-    fn update_suspects(
-        &mut self,
-        shapes: &[u64],
-        messages: &[usize],
-        reply: &Reply,
-        verdict: Option<usize>,
-    ) {
-        if reply.is_accepted() {
-            self.suspects
-                .retain(|shape| messages.iter().all(|at| shapes[*at] != *shape));
-        } else if self.suspects.len() < SUSPECTS_MAX {
-            self.suspects.extend(verdict.map(|at| shapes[at]));
+    /// Halves a refused request until the message at fault is alone. Returns the accepted parts of `text`, in any order.
+    async fn post_in_halves(
+        &self,
+        text: &str,
+        encoded: &mut Encoded,
+    ) -> Result<Vec<Range<usize>>, Failure> {
+        let mut parts = Vec::from_iter((encoded.len() > 0).then_some(0..encoded.len()));
+        let (mut posts, mut accepted) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            while posts.len() < REQUESTS_MAX
+                && let Some(part) = parts.pop()
+            {
+                let post = self.post(text[encoded.range(part.clone())].to_owned());
+                posts.push(async move { (post.await, part) });
+            }
+            let Some((reply, part)) = posts.next().await else {
+                return Ok(accepted);
+            };
+            let (reply, middle) = (reply?, part.start.midpoint(part.end));
+            if reply.is_accepted() {
+                encoded.handle_acceptance(part.len() as u64, 0);
+                accepted.push(encoded.range(part));
+            } else if part.len() == 1 {
+                encoded.handle_refusal(part.start, reply.reason());
+            } else {
+                encoded.staged.is_too_large |= reply.status == StatusCode::PAYLOAD_TOO_LARGE;
+                parts.extend([middle..part.end, part.start..middle]);
+            }
         }
     }
 
@@ -248,7 +206,7 @@ impl Influx {
                 "status {status} with text or a web page, which InfluxDB does not send; check influxdb.url and any proxy"
             );
             return Err(Failure::NotNow(why));
-        } else if status.is_success() || matches!(status.as_u16(), 400 | 413 | 422) {
+        } else if status.is_success() || REFUSALS.contains(&status.as_u16()) {
             return Ok(Reply {
                 status,
                 text,

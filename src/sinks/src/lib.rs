@@ -42,9 +42,6 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// So many entries may be in a batch whatever their size.
-    pub const COMPANY_MIN: usize = 8;
-
     /// Entries that follow each other share the allocations of `arena`.
     pub fn new(properties: &[u8], payload: &[u8], arena: &mut BytesMut) -> Self {
         let size = properties.len() + payload.len();
@@ -92,14 +89,21 @@ pub struct Staged {
     pub repeats: u64,
     /// Entries of which an upsert has stored no row.
     pub ignored: u64,
-    /// The index of each entry that is at fault, with the reason.
-    pub refused: Vec<(usize, String)>,
-    /// The entries that the database has not taken, and that may be good all the same. In order.
-    pub waiting: Vec<usize>,
-    /// What the database says of those.
-    pub obstacle: String,
+    /// In the order of their entries.
+    pub refused: Vec<Refusal>,
+    /// When the database last accepted a request (ms since 1970).
+    pub accepted_ms: Option<u64>,
     /// The server has refused a request of several messages for its size, and then no message by itself.
     pub is_too_large: bool,
+}
+
+/// An entry that is at fault.
+#[derive(Debug)]
+pub struct Refusal {
+    pub index: usize,
+    pub reason: String,
+    /// When the database has refused it (ms since 1970). `None`: it could not be sent.
+    pub at_ms: Option<u64>,
 }
 
 /// Why a batch has to be written again. No message is at fault.
@@ -150,11 +154,15 @@ impl Writer {
     }
 
     /// Writes a batch, which [`Self::commit`] or [`Self::roll_back`] has to follow. Dead letters are stored in between.
-    /// `attempt` is the number of earlier attempts for entries that wait.
-    pub async fn stage(&mut self, batch: &[Entry], attempt: usize) -> Result<Staged, Failure> {
+    /// `may_have_letters`: an earlier run of the sink may have set some of these entries aside, and ended before its commit.
+    pub async fn stage(
+        &mut self,
+        batch: &[Entry],
+        may_have_letters: bool,
+    ) -> Result<Staged, Failure> {
         match &mut self.0 {
-            Database::Postgres(database) => database.stage(batch, attempt).await,
-            Database::Influx(database) => database.write(batch, attempt).await,
+            Database::Postgres(database) => database.stage(batch, may_have_letters).await,
+            Database::Influx(database) => database.write(batch).await,
         }
     }
 

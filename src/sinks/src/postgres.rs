@@ -17,7 +17,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use self::dial::{Connection, Dialer, advise};
-use self::insert::{Insert, is_passing};
+use self::insert::{Insert, is_refusal};
 use self::layout::{Format, Layout, describe};
 use self::names::{PROGRESS_TABLE, literal, progress_name, table_name};
 use self::rows::Rows;
@@ -101,7 +101,7 @@ impl Postgres {
             }
         }
         // an empty batch needs the rights that any other does
-        let tried = match this.stage(&[], 0).await {
+        let tried = match this.stage(&[], false).await {
             Ok(_) => this.end("ROLLBACK").await,
             Err(failure) => Err(failure),
         };
@@ -147,7 +147,7 @@ impl Postgres {
         let Err(error) = tried.await? else {
             return Ok(None);
         };
-        match error.as_db_error().filter(|reply| !is_passing(reply)) {
+        match error.as_db_error().filter(|reply| is_refusal(reply)) {
             Some(reply) => Ok(Some(shown(reply.message(), 300))),
             None => Err(advise(error)),
         }
@@ -172,7 +172,7 @@ impl Postgres {
     pub(crate) async fn stage(
         &mut self,
         batch: &[Entry],
-        attempt: usize,
+        may_have_letters: bool,
     ) -> Result<Staged, Failure> {
         let select = format!(
             "SELECT batch, encode(written, 'hex') FROM {} WHERE sink = {}",
@@ -195,8 +195,8 @@ impl Postgres {
         let layout = self.layout_of(&answer)?;
         let mut rows = Rows::new(
             (&layout, &self.selection),
-            batch,
-            &self.progress,
+            (batch, may_have_letters),
+            &mut self.progress,
             self.last_batch + 1,
         );
         let insert = Insert {
@@ -206,8 +206,8 @@ impl Postgres {
             is_upsert: !self.target.unique.is_empty(),
         };
         let statement = Statement::new(&layout, &self.target).text(insert.has_one_row_each);
-        insert.run(&statement, &mut rows, batch, attempt).await?;
-        let staged = rows.into_staged(&mut self.progress);
+        insert.run(&statement, &mut rows).await?;
+        let staged = rows.into_staged();
         if !staged.refused.is_empty() {
             // a unique index also refuses the rows that a former owner has just committed
             let now = self.connection.query(&select).await?;

@@ -40,6 +40,13 @@ impl Progress {
             .expect("writing to a vector cannot fail")
     }
 
+    pub(crate) fn contains(&self, Id { origin, number }: Id) -> bool {
+        let at = (self.0).partition_point(|range| (range.origin, range.first) <= (origin, number));
+        self.0[..at]
+            .last()
+            .is_some_and(|range| range.origin == origin && range.last >= number)
+    }
+
     /// Returns false if the id was there before.
     pub(crate) fn insert(&mut self, Id { origin, number }: Id, batch: u64) -> bool {
         let ranges = &mut self.0;
@@ -128,6 +135,7 @@ mod tests {
                 origin: drawn % 3,
                 number: (drawn >> 8) % 100 + [0, u64::MAX - 99][drawn as usize % 3 % 2],
             };
+            assert_eq!(progress.contains(id), model.contains(&id));
             assert_eq!(progress.insert(id, 1), model.insert(id));
         }
         assert_eq!(progress.0.len(), 3);

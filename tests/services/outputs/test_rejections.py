@@ -8,7 +8,7 @@ import pytest
 from harness.outputs import refusing
 from harness.outputs.refusing import BAD, GOOD, LIMIT
 
-KINDS = ("webhook", "kafka")
+KINDS = ("sink", "webhook", "kafka")
 # the size of the site, and what befalls the node with the queue while the receiver refuses
 FATES = [(1, "calm"), (3, "calm"), (1, "kill"), (3, "kill"), (3, "lost")]
 TABLE = pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from harness import certificates
 from harness.outputs.sinks import flood
 from harness.problems import findings
 from harness.servers.databases import LOGIN, Postgres
+from harness.servers.redis import store_flags
 from harness.servers.relay import Relay
 from harness.servers.sink_databases import Table, Version2
 from harness.transport import LOOPBACK
@@ -19,12 +20,19 @@ from harness.waiting import until
 VALUE = {"n": "payload"}
 # the table's definition, what breaks it, the server's words, and what mends it
 BROKEN = {
-    "not-null": (
-        """CREATE TABLE {0} (n int); CREATE FUNCTION {1}.pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
-        CREATE TRIGGER pass BEFORE INSERT ON {0} FOR EACH ROW EXECUTE FUNCTION {1}.pass()""",
-        "ALTER TABLE {0} ADD site text NOT NULL DEFAULT ''; ALTER TABLE {0} ALTER site DROP DEFAULT",
-        "not-null",
-        "ALTER TABLE {0} DROP site",
+    "trigger": (
+        """CREATE TABLE {0} (n int); CREATE TABLE {0}_log (n int); GRANT INSERT ON {0}_log TO PUBLIC;
+        CREATE FUNCTION {1}.note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO {0}_log VALUES (1); RETURN NEW; END';
+        CREATE TRIGGER note BEFORE INSERT ON {0} FOR EACH ROW EXECUTE FUNCTION {1}.note()""",
+        "ALTER TABLE {0}_log RENAME TO gone",
+        "does not exist",
+        "ALTER TABLE {1}.gone RENAME TO readings_log",
+    ),
+    "right": (
+        f"CREATE TABLE {{0}} (id serial, n int); GRANT USAGE ON {{0}}_id_seq TO {LOGIN}",
+        f"REVOKE USAGE ON {{0}}_id_seq FROM {LOGIN}",
+        "permission denied",
+        f"GRANT USAGE ON {{0}}_id_seq TO {LOGIN}",
     ),
     "serial": (
         f"CREATE TABLE {{0}} (id serial, n int); GRANT USAGE ON {{0}}_id_seq TO {LOGIN}",
@@ -84,54 +92,39 @@ def test_a_missing_partition_is_the_fault_only_of_a_row_from_another_time(start,
     assert (table.count(), [letter["payload"] for letter in site.letters()]) == (12, ["7"])
 
 
-def test_a_refused_message_waits_for_a_later_one(start, new_table):
+def test_a_refused_message_is_set_aside_at_once(start, new_table):
     table = new_table("n int CHECK (n >= 0)")
     site = start(table.sink(VALUE))
     flood(site.broker, [b"1", b"-1", b"no number"])
-    assert site.await_problem("check constraint")["queued"] == 1
-    assert (values(table), [letter["payload"] for letter in site.letters()]) == ([1], ["no number"])
-    flood(site.broker, [b"2"])
     site.drain()
-    assert (values(table), [letter["payload"] for letter in site.letters()]) == ([1, 2], ["no number", "-1"])
+    assert (values(table), sorted(letter["payload"] for letter in site.letters())) == ([1], ["-1", "no number"])
     site.broker.await_line("is kept as a dead letter")
 
 
-def test_a_flood_of_bad_messages_does_not_hide_a_good_one(start, new_table):
-    table = new_table("n int CHECK (n >= 0)")
+def test_a_row_that_a_policy_forbids_is_a_dead_letter(start, new_table):
+    table = new_table("n int")
+    table.server.sql(f"ALTER TABLE {table.name} ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON {table.name} WITH CHECK (n > 0)")
     site = start(table.sink(VALUE))
-    flood(site.broker, [b"-1"] * 1500, "plant/broken")
+    flood(site.broker, numbers(3))
+    site.drain()
+    assert (values(table), [letter["payload"] for letter in site.letters()]) == ([1, 2], ["0"])
+
+
+def test_a_dead_letter_whose_commit_was_lost_gives_no_second_row(start, new_table, tmp_path):
+    table, flags = new_table("n int CONSTRAINT small CHECK (n < 10)"), store_flags("fjall", tmp_path / "store")
+    site = start(table.sink(VALUE), arguments=flags)
     flood(site.broker, [b"1"])
-    flood(site.broker, [b"-1"] * 500, "plant/broken")
-    until(lambda: values(table), [1].__eq__, "the good row", 60)
-    until(
-        site.report,
-        lambda report: (report["out"]["skipped"]["refused"], report["queued"]) == (1500, 500),
-        "the earlier are set aside",
-    )
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("topic", ["plant/broken", "plant/good"])
-def test_more_bad_messages_in_a_row_than_a_sink_holds_do_not_stop_it(start, new_table, topic):
-    table = new_table("n int CHECK (n >= 0)")
-    site = start(table.sink(VALUE))
-    flood(site.broker, [b"-1"] * 20_000, "plant/broken")
-    site.await_problem("check constraint")
-    assert site.letters() == []
-    flood(site.broker, [b"1"], topic)
     site.drain()
-    assert (values(table), site.broker.metric("corqtt_dead_letters")) == ([1], 20_000)
-
-
-@pytest.mark.full
-def test_a_long_backlog_waits_whole_while_the_table_refuses_all_of_it(start, new_table):
-    table = new_table("n int CONSTRAINT wrong CHECK (n < 0)")
-    site = start(table.sink(VALUE))
-    flood(site.broker, numbers(20_000))
-    site.await_problem("check constraint")
-    table.server.sql(f"ALTER TABLE {table.name} DROP CONSTRAINT wrong")
+    with table.server.holding(f"BEGIN; LOCK {table.schema}.corqtt_sink_progress IN SHARE MODE"):
+        flood(site.broker, [b"11"])
+        until(site.letters, bool, "the dead letter is stored before the commit")
+        site.broker.kill()
+        table.server.sql(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{LOGIN}'")
+    table.server.sql(f"ALTER TABLE {table.name} DROP CONSTRAINT small")
+    site = start(table.sink(VALUE), arguments=flags)
     site.drain()
-    assert (values(table), site.letters()) == (list(range(20_000)), [])
+    until(site.letters, [].__eq__, "the dead letter is tried again")
+    assert values(table) == [1, 11]
 
 
 def test_a_passing_error_makes_no_dead_letter(start, new_table):
@@ -175,7 +168,7 @@ def test_a_lone_bad_point_is_a_dead_letter_whatever_the_words(start, cloud, stat
 
 
 @pytest.mark.full
-def test_more_bad_points_in_a_row_than_a_sink_holds_do_not_stop_it(start, cloud):
+def test_a_long_run_of_bad_points_does_not_stop_a_sink(start, cloud):
     cloud.answer = lambda lines: (400, "column type", {}) if b"=true" in lines or not lines else (204, None, {})
     site = start(cloud.sink())
     flood(site.broker, [b"ON"] * 8500 + [b"1"])
@@ -282,11 +275,3 @@ def test_the_table_of_progress_lies_beside_the_table_unless_it_is_on_the_search_
         site.publish("plant/a", "1")
         site.drain()
         assert server.sql(where) == f"{LOGIN}\n"
-
-
-def test_a_low_maximum_inflight_hides_no_good_message(start, new_table):
-    table = new_table("n int CHECK (n >= 0)")
-    site = start(table.sink(VALUE), more={"mqtt": {"options": {"capabilities": {"maximum-inflight": 20}}}})
-    flood(site.broker, numbers(-25, 5))
-    site.drain()
-    assert (values(table), len(site.letters())) == (list(range(5)), 25)

@@ -21,8 +21,8 @@ from harness.waiting import until
 
 SEEDS, BATCH = 500, 25
 SECONDS, STEP_SECONDS = 7, 0.2
-REFUSALS = {400: "not_null_violation", 413: "program_limit_exceeded", 422: "undefined_table"}
-PASSING = {401: "lock_not_available", 429: "too_many_connections", 500: "deadlock_detected", 503: "disk_full"}
+REFUSALS = {400: "not_null_violation", 413: "program_limit_exceeded", 422: "raise_exception"}
+PASSING = {401: "insufficient_privilege", 429: "too_many_connections", 500: "deadlock_detected", 503: "disk_full"}
 TRIGGER = """
 CREATE TABLE {0}.spells (begins timestamptz, ends timestamptz, action text, share float8);
 GRANT SELECT ON {0}.spells TO {1};
@@ -92,12 +92,15 @@ class Case:
             self.sent.append((len(self.sent) + 1) * (1 if is_good or self.draw.random() >= self.bad_share else -1))
             publisher.publish(f"{self.name}/{len(self.sent) % 3}", b"%d" % self.sent[-1], qos=1)
 
-    def check(self, api):
+    def check(self, site):
+        # a good message that has met two spells of refusals comes back only by command
+        for kind in ("rows", "points"):
+            site.resend_all(source=f"sink/{self.name}-{kind}")
         good, bad = sorted(number for number in self.sent if number > 0), {number for number in self.sent if number < 0}
         assert sorted(row["n"] for row in self.table.rows()) == good, self
         assert sorted(self.points) == good, self
         for kind in ("rows", "points"):
-            letters = api.get(f"{LETTERS}/messages", source=f"sink/{self.name}-{kind}", page_size=1000)["items"]
+            letters = site.api.get(f"{LETTERS}/messages", source=f"sink/{self.name}-{kind}", page_size=1000)["items"]
             assert {int(letter["payload"]) for letter in letters} == bad, (kind, self)
 
 
@@ -128,4 +131,4 @@ def test_every_good_message_arrives_once_and_only_bad_ones_are_dead_letters(star
 
         until(lambda: reports(is_done), [].__eq__, "all has arrived", 90)
         for case in cases:
-            case.check(site.api)
+            case.check(site)

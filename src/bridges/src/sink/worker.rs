@@ -6,15 +6,16 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use corqtt_codec::{Message, namespace};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent, OTHER_TENANT};
+use corqtt_events::dead_letters::{
+    Content, DeadLetter, DeadLetters, NewLetter, NotResent, OTHER_TENANT,
+};
 use corqtt_port::kernel::wall_ms;
 use corqtt_settings::sinks::SinkSettings;
 use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_shards::sinks::Stamped;
-use corqtt_sinks::{Entry, Failure, Staged, Writer};
+use corqtt_sinks::{Entry, Failure, Refusal, Staged, Writer};
 
-use super::batch::Batch;
-use super::scout::Scout;
+use super::batch::{BATCH_MAX, Batch};
 use crate::letters::Resend;
 use crate::status::{Counts, Skip};
 
@@ -31,25 +32,25 @@ pub(super) enum Work {
 pub(super) struct Worker {
     settings: Arc<SinkSettings>,
     letters: Arc<DeadLetters>,
+    /// The sink's name among the sources of dead letters.
+    source: String,
     writer: Option<Writer>,
     /// Stays until it is committed, also through a new connection.
     pub(super) batch: Batch,
-    scout: Scout,
+    /// The next so many unwritten messages may have been in the last batch of an earlier run, which was not committed.
+    inherited: usize,
     counts: Counts,
 }
 
 impl Worker {
-    pub(super) fn new(
-        settings: Arc<SinkSettings>,
-        letters: Arc<DeadLetters>,
-        scout: Scout,
-    ) -> Self {
+    pub(super) fn new(settings: Arc<SinkSettings>, letters: Arc<DeadLetters>) -> Self {
         Self {
+            source: format!("sink/{}", settings.name),
             settings,
             letters,
             writer: None,
             batch: Batch::new(),
-            scout,
+            inherited: BATCH_MAX,
             counts: Counts::default(),
         }
     }
@@ -92,51 +93,47 @@ impl Worker {
     }
 
     async fn write(&mut self, writer: &mut Writer) -> Result<(), Failure> {
-        let foreign = self
-            .batch
-            .due()
-            .iter()
-            .enumerate()
-            .filter(|(_, entry)| !entry.is_set_aside && !covers(&self.settings, entry));
-        self.set_aside(
-            foreign
-                .map(|(index, _)| (index, OTHER_TENANT.to_owned()))
-                .collect(),
-        )
-        .await;
-        self.judge_by_later_messages(writer).await?;
+        let due = self.batch.due().iter().enumerate();
+        let foreign =
+            due.filter(|(_, entry)| !entry.is_set_aside && !covers(&self.settings, entry));
+        let refusal = |(index, _)| Refusal {
+            index,
+            reason: OTHER_TENANT.to_owned(),
+            at_ms: None,
+        };
+        if !self.set_aside(foreign.map(refusal).collect()).await? {
+            return Ok(());
+        }
         let began = Instant::now();
-        let mut staged = writer.stage(self.batch.due(), self.batch.attempt()).await?;
+        let mut staged = writer.stage(self.batch.due(), self.inherited > 0).await?;
         let is_quick = began.elapsed() < self.settings.timeout / 4;
+        self.note_acceptance(&mut staged);
         // before the commit, after which these messages count as written
-        self.set_aside(std::mem::take(&mut staged.refused)).await;
+        if !self.set_aside(std::mem::take(&mut staged.refused)).await? {
+            return writer.roll_back().await;
+        }
         writer.commit().await?;
         self.count(&staged);
-        if staged.written > 0 || staged.waiting.is_empty() {
-            self.scout.reset();
-        }
-        self.batch.committed(staged, is_quick);
+        self.inherited = self
+            .inherited
+            .saturating_sub(staged.taken - staged.repeats as usize);
+        self.batch.committed(&staged, is_quick);
         Ok(())
     }
 
-    /// Tries the refused entries that fill the batch together with later messages of the queue, and sets the bad ones aside.
-    /// The attempt is rolled back, since those messages come again in their turn.
-    async fn judge_by_later_messages(&mut self, writer: &mut Writer) -> Result<(), Failure> {
-        let Some(blocking) = self.batch.blocking() else {
-            return Ok(());
+    /// The dead letters learn of a batch's acceptance only now, so the refusals that have followed it get a later time.
+    fn note_acceptance(&self, staged: &mut Staged) {
+        let Some(accepted_ms) = staged.accepted_ms else {
+            return;
         };
-        let later = self.scout.sample().await.iter();
-        let later = later.filter(|entry| covers(&self.settings, entry));
-        let entries = Vec::from_iter(blocking.iter().chain(later).cloned());
-        let mut staged = writer.stage(&entries, self.batch.attempt()).await?;
-        writer.roll_back().await?;
-        staged.refused.retain(|(index, _)| *index < blocking.len());
-        self.scout.set_proven(!staged.refused.is_empty());
-        if !staged.refused.is_empty() {
-            self.batch.note_acceptance();
-        }
-        self.set_aside(staged.refused).await;
-        Ok(())
+        self.letters.note_acceptance(&self.source);
+        let times = staged
+            .refused
+            .iter_mut()
+            .filter_map(|refusal| refusal.at_ms.as_mut());
+        times
+            .filter(|at_ms| **at_ms >= accepted_ms)
+            .for_each(|at_ms| *at_ms = wall_ms());
     }
 
     /// The inner error is why the letter is refused again.
@@ -150,12 +147,15 @@ impl Worker {
         if !covers(&self.settings, &entry) {
             return Ok(Err(OTHER_TENANT.to_owned()));
         }
-        let mut staged = writer.stage(&[entry], 0).await?;
-        let obstacle = (!staged.waiting.is_empty()).then(|| staged.obstacle.clone());
-        let obstacle = obstacle.or_else(|| {
-            (staged.unselected > 0).then(|| "the sink's only or each gives it no row".to_owned())
-        });
-        if let Some(why) = staged.refused.pop().map(|(_, why)| why).or(obstacle) {
+        let mut staged = writer.stage(&[entry], false).await?;
+        let no_row =
+            (staged.unselected > 0).then(|| "the sink's only or each gives it no row".to_owned());
+        if let Some(why) = staged
+            .refused
+            .pop()
+            .map(|refusal| refusal.reason)
+            .or(no_row)
+        {
             return writer.roll_back().await.map(|()| Err(why));
         }
         writer.commit().await?;
@@ -170,15 +170,35 @@ impl Worker {
         self.counts.skipped[Skip::Ignored as usize] += committed.ignored;
     }
 
-    /// Takes indexes into the batch, each with a reason.
-    async fn set_aside(&mut self, refused: Vec<(usize, String)>) {
-        if !refused.is_empty() {
-            self.counts.skipped[Skip::Refused as usize] += refused.len() as u64;
-            let letters = refused
-                .into_iter()
-                .map(|(index, reason)| letter(self.batch.set_aside(index), reason));
-            let source = format!("sink/{}", self.settings.name);
-            self.letters.clone().put(source, letters.collect()).await;
+    /// Returns false if some have no room, and a shorter batch is to be tried. Without room, the oldest message is a failure.
+    async fn set_aside(&mut self, refused: Vec<Refusal>) -> Result<bool, Failure> {
+        if refused.is_empty() {
+            return Ok(true);
+        }
+        let due = self.batch.due();
+        let (due_count, letters) = (
+            due.len(),
+            refused
+                .iter()
+                .map(|refusal| letter(&due[refusal.index], refusal)),
+        );
+        let letters = Vec::from_iter(letters);
+        let outcome = self.letters.set_aside(&self.source, letters).await;
+        let stored = outcome
+            .as_ref()
+            .map_or_else(|full| full.stored, |()| refused.len());
+        self.counts.skipped[Skip::Refused as usize] += stored as u64;
+        for refusal in &refused[..stored] {
+            self.batch.mark_set_aside(refusal.index);
+        }
+        let Err(no_room) = outcome else {
+            return Ok(true);
+        };
+        let Refusal { index, reason, .. } = &refused[stored];
+        self.batch.hold_back(*index);
+        match due_count {
+            1 => Err(Failure::NotNow(format!("{reason}; {no_room}"))),
+            _ => Ok(false),
         }
     }
 }
@@ -189,14 +209,14 @@ fn covers(settings: &SinkSettings, entry: &Entry) -> bool {
     tenant == Some(EVERY_TENANT) || entry.stamp().map_or(true, |stamp| stamp.tenant == tenant)
 }
 
-fn letter(entry: &Entry, reason: String) -> (DeadLetter, Option<String>) {
+fn letter(entry: &Entry, refusal: &Refusal) -> NewLetter {
     let topic = entry.stamp().map(|stamp| match stamp.tenant {
         Some(tenant) => format!("{}{tenant}/{}", namespace::ALL_TENANTS, stamp.topic),
         None => stamp.topic.to_owned(),
     });
     let letter = DeadLetter {
-        at_ms: wall_ms(),
-        reason,
+        at_ms: refusal.at_ms.unwrap_or_else(wall_ms),
+        reason: refusal.reason.clone(),
         content: Content::Message {
             is_outbound: true,
             topic: topic.unwrap_or_default(),
@@ -207,12 +227,13 @@ fn letter(entry: &Entry, reason: String) -> (DeadLetter, Option<String>) {
         },
         payload: entry.payload().into(),
     };
-    (
+    NewLetter {
         letter,
-        entry
+        tenant: entry
             .stamp()
             .ok()
             .and_then(|stamp| stamp.namespace().or(stamp.tenant))
             .map(str::to_owned),
-    )
+        is_retried: refusal.at_ms.is_some(),
+    }
 }

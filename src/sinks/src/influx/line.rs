@@ -7,7 +7,7 @@ use std::fmt::Write;
 use corqtt_settings::sinks::{Cast, Column, InfluxTarget, Selection, Source};
 use corqtt_shards::sinks::Stamped;
 use jiff::tz::TimeZone;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::passed_on::push_lines;
 use super::syntax::{Places, push_field_key, push_measurement, push_string, push_tags};
@@ -24,8 +24,6 @@ const KEY_BYTES_MAX: usize = 1024;
 pub(crate) struct Points<'a> {
     target: &'a InfluxTarget,
     zone: &'a TimeZone,
-    /// A hash of the names and types of their fields.
-    pub(super) shape: u64,
     places: Places,
 }
 
@@ -34,7 +32,6 @@ impl<'a> Points<'a> {
         Self {
             target,
             zone,
-            shape: 0,
             places: Places::default(),
         }
     }
@@ -63,8 +60,7 @@ impl<'a> Points<'a> {
         measurement.map_err(|why| format!("measurement: {why}"))?;
         push_tags(target, reading, out)?;
         let series_end = out.len();
-        let Fields { names, shape, .. } = push_fields(target, reading, out)?;
-        self.shape = self.shape.wrapping_add(shape);
+        let Fields { names, .. } = push_fields(target, reading, out)?;
         let local = reading.local(self.zone);
         let time_ns = reading
             .value(&target.time)
@@ -107,7 +103,6 @@ fn push_fields<'o>(
             .transpose()
             .map_err(|why| format!("field-name: {why}"))?,
         names: Vec::new(),
-        shape: 0,
     };
     for field in &target.fields {
         let pushed = reading
@@ -158,8 +153,6 @@ struct Fields<'a> {
     value_name: Option<String>,
     /// The hash of each field's name.
     names: Vec<u64>,
-    /// A hash of their names and types.
-    shape: u64,
 }
 
 impl Fields<'_> {
@@ -196,21 +189,15 @@ impl Fields<'_> {
         }
         push_field_key(&name, self.names.is_empty(), self.out)?;
         self.names.push(xxh3_64(name.as_bytes()));
-        let (kind, _) = match cast {
-            Cast::Float => (
-                0,
-                self.out.write_str(value.number()?.trim_start_matches('+')),
-            ),
-            Cast::Integer => (1, write!(self.out, "{}i", value.integer()?)),
-            Cast::Boolean => (2, write!(self.out, "{}", value.boolean()?)),
+        let _ = match cast {
+            Cast::Float => self.out.write_str(value.number()?.trim_start_matches('+')),
+            Cast::Integer => write!(self.out, "{}i", value.integer()?),
+            Cast::Boolean => write!(self.out, "{}", value.boolean()?),
             Cast::String | Cast::Epoch(_) => {
                 push_string(&value.text()?, self.out);
-                (3, Ok(()))
+                Ok(())
             }
         };
-        self.shape = self
-            .shape
-            .wrapping_add(xxh3_64_with_seed(name.as_bytes(), kind));
         Ok(())
     }
 

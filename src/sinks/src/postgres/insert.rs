@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sends rows inside a transaction, and tells the search for bad messages what the server answers.
+//! Sends rows inside a transaction, and sorts the server's answers. Each request has a savepoint, so a refusal undoes only that.
 
 use std::iter;
 use std::pin::pin;
 
 use bytes::Bytes;
+use corqtt_platform::delivery::Bisection;
 use futures_util::SinkExt;
 use futures_util::future::try_join;
 use tokio_postgres::error::{DbError, SqlState};
@@ -13,12 +14,20 @@ use tokio_postgres::{Error, Statement};
 use super::dial::{Connection, advise};
 use super::layout::Format;
 use super::rows::Rows;
-use crate::{Entry, Failure, shown};
+use crate::{Failure, shown};
 
-/// The SQLSTATEs that say nothing about rows: of the connection, the transaction, the login, a deadlock, resources, a lock,
-/// a timeout or a shutdown, the system, and damage.
-const PASSING: [&str; 11] = [
-    "08", "25", "28", "40", "53", "55006", "55P03", "57", "58", "XX001", "XX002",
+/// The classes and SQLSTATEs that a row can cause (PostgreSQL's manual, appendix A). Any other error is a failure.
+const REFUSALS: [&str; 10] = [
+    "21",    // an upsert meets one row twice
+    "22",    // a value does not fit its type
+    "23",    // a constraint
+    "42601", // a value of a type with a syntax of its own, such as tsquery or ltree
+    "44",    // a view's check option
+    "53400", // a configured limit
+    "54000", // a row or an index entry is too large
+    "54001", // a value is nested too deeply
+    "P0",    // a trigger raises an exception
+    "XX000", // a value of an extension's type, such as PostGIS's geometry
 ];
 /// What stands before and behind the rows of the binary format.
 const BINARY_FRAME: [&[u8]; 2] = [b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff"];
@@ -33,14 +42,8 @@ pub(super) struct Insert<'a> {
 }
 
 impl Insert<'_> {
-    /// Afterwards, the rows of all messages that are neither refused nor waiting are in the transaction.
-    pub(super) async fn run(
-        &self,
-        statement: &str,
-        rows: &mut Rows<'_>,
-        batch: &[Entry],
-        attempt: usize,
-    ) -> Result<(), Failure> {
+    /// Afterwards, the rows of all messages that are not refused are in the transaction.
+    pub(super) async fn run(&self, statement: &str, rows: &mut Rows<'_>) -> Result<(), Failure> {
         let connection = self.connection;
         // a named statement stays on one server connection, since it ends within the transaction
         let prepared = connection
@@ -52,54 +55,48 @@ impl Insert<'_> {
             .wait(self.send("SAVEPOINT rows", &statement, all))
             .await?;
         while rows.next_chunk().is_some() {}
-        let mut sent = rows.encoded.len() as u64;
-        if outcome.is_ok() || sent == 0 {
-            let stored = outcome.map_err(advise)?.unwrap_or(sent);
-            rows.encoded.count_ignored(sent.saturating_sub(stored));
-            return Ok(());
-        }
-        let mut search = rows.encoded.search(batch, attempt);
-        // its first request is the whole batch, which was sent already
-        search.next_request();
-        let mut first = 0;
+        let (mut bisection, mut sent) = (Bisection::default(), 0..rows.encoded.len());
         loop {
+            let (count, is_whole) = (sent.len(), sent.len() == rows.encoded.len());
             let before = match outcome {
                 Ok(stored) => {
-                    rows.encoded
-                        .count_ignored(sent.saturating_sub(stored.unwrap_or(sent)));
-                    match stored {
-                        Some(0) => search.ignored(),
-                        _ => search.accepted(),
+                    let ignored = stored.map_or(0, |stored| (count as u64).saturating_sub(stored));
+                    rows.encoded.handle_acceptance(count as u64, ignored);
+                    if is_whole {
+                        return Ok(());
                     }
+                    bisection.handle_acceptance(count);
+                    sent.start = sent.end;
                     "RELEASE rows; SAVEPOINT rows"
                 }
                 Err(error) => {
-                    let Some(reply) = error.as_db_error().filter(|reply| !is_passing(reply)) else {
+                    let is_of_rows = |reply: &&DbError| count > 0 && is_refusal(reply);
+                    let Some(reply) = error.as_db_error().filter(is_of_rows) else {
                         return Err(advise(error));
                     };
-                    // a late row that an older partition accepts is no evidence against the rows of the present
-                    if sent == 1 && lacks_partition(reply) && rows.are_timely(first) {
-                        let why = shown(reply.message(), 300);
+                    let why = shown(reply.message(), 300);
+                    // every row of the present would be refused
+                    if count == 1 && lacks_partition(reply) && rows.are_timely(sent.start) {
                         return Err(Failure::NotNow(format!(
                             "{why}; create that partition, or a default one"
                         )));
                     }
-                    let line = line_of(reply).filter(|_| self.has_one_row_each);
-                    let culprit = line.and_then(|line| line.checked_sub(1));
                     // a limit is reached at some line, which need not be the one at fault
-                    let is_too_large = is_over_limit(reply) && sent > 1;
+                    let is_too_large = is_over_limit(reply) && count > 1;
                     rows.encoded.staged.is_too_large |= is_too_large;
-                    let verdict = search.refused(culprit.filter(|_| !is_too_large));
-                    rows.encoded.refused(verdict, shown(reply.message(), 300));
+                    let line = line_of(reply).filter(|_| self.has_one_row_each && !is_too_large);
+                    if bisection.handle_refusal(count, line.and_then(|line| line.checked_sub(1))) {
+                        rows.encoded.handle_refusal(sent.start, why);
+                        sent.start = sent.end;
+                    }
                     UNDO
                 }
             };
-            let Some(messages) = search.next_request() else {
-                rows.encoded.end(&search.into_waiting());
+            sent.end = sent.start + bisection.count_max().min(rows.encoded.len() - sent.start);
+            if sent.is_empty() {
                 return connection.query(before).await.map(drop);
-            };
-            (first, sent) = (messages[0], messages.len() as u64);
-            let part = iter::once(rows.of(messages));
+            }
+            let part = iter::once(rows.of(sent.clone()));
             outcome = connection.wait(self.send(before, &statement, part)).await?;
         }
     }
@@ -144,9 +141,13 @@ impl Insert<'_> {
     }
 }
 
-pub(super) fn is_passing(reply: &DbError) -> bool {
-    let code = reply.code().code();
-    PASSING.iter().any(|start| code.starts_with(start)) && !is_over_limit(reply)
+pub(super) fn is_refusal(reply: &DbError) -> bool {
+    match *reply.code() {
+        // a policy of row-level security, and not a missing right
+        SqlState::INSUFFICIENT_PRIVILEGE => reply.routine() == Some("ExecWithCheckOptions"),
+        SqlState::SEQUENCE_GENERATOR_LIMIT_EXCEEDED => false,
+        ref state => REFUSALS.iter().any(|start| state.code().starts_with(start)),
+    }
 }
 
 /// A constraint or a trigger can give the same SQLSTATE, and the message depends on the server's language.

@@ -1,8 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Encodes the new entries of a batch as rows, a few at a time, so that the server reads the first while the rest are made.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use corqtt_settings::sinks::Selection;
+use corqtt_shards::sinks::Id;
 
 use super::layout::Layout;
 use crate::encoded::Encoded;
@@ -18,7 +21,8 @@ pub(super) struct Rows<'a> {
     layout: &'a Layout,
     selection: &'a Selection,
     batch: &'a [Entry],
-    progress: Progress,
+    may_have_letters: bool,
+    progress: &'a mut Progress,
     batch_number: u64,
     bytes: Vec<u8>,
     pub(super) encoded: Encoded,
@@ -27,15 +31,16 @@ pub(super) struct Rows<'a> {
 impl<'a> Rows<'a> {
     pub(super) fn new(
         (layout, selection): (&'a Layout, &'a Selection),
-        batch: &'a [Entry],
-        progress: &Progress,
+        (batch, may_have_letters): (&'a [Entry], bool),
+        progress: &'a mut Progress,
         batch_number: u64,
     ) -> Self {
         Self {
             layout,
             selection,
             batch,
-            progress: progress.clone(),
+            may_have_letters,
+            progress,
             batch_number,
             bytes: Vec::new(),
             encoded: Encoded::new(BYTES_MAX),
@@ -43,11 +48,8 @@ impl<'a> Rows<'a> {
     }
 
     /// The rows of these messages.
-    pub(super) fn of(&self, messages: &[usize]) -> Bytes {
-        let parts = messages
-            .iter()
-            .map(|at| &self.bytes[self.encoded.range(*at)]);
-        parts.collect::<Vec<_>>().concat().into()
+    pub(super) fn of(&self, messages: Range<usize>) -> Bytes {
+        Bytes::copy_from_slice(&self.bytes[self.encoded.range(messages)])
     }
 
     /// Whether all rows of this message are [timely](Layout::is_timely).
@@ -76,9 +78,10 @@ impl<'a> Rows<'a> {
 
     fn encode(&mut self, entry: &Entry) {
         let (stamp, start) = (entry.stamp(), self.bytes.len());
-        let is_new = stamp
-            .iter()
-            .all(|stamp| self.progress.insert(stamp.id, self.batch_number));
+        let is_new = stamp.iter().all(|stamp| {
+            self.progress.insert(stamp.id, self.batch_number)
+                && !(self.may_have_letters && self.progress.contains(id_of_letter(stamp.id)))
+        });
         if entry.is_set_aside || !is_new {
             self.encoded.staged.repeats += u64::from(!entry.is_set_aside);
             return;
@@ -94,21 +97,28 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Adds the ids of the entries that are done to `progress`.
-    pub(super) fn into_staged(self, progress: &mut Progress) -> Staged {
-        let staged = self.encoded.staged;
-        if staged.waiting.is_empty() {
-            *progress = self.progress;
-            return staged;
-        }
-        let id = |entry: &Entry| entry.stamp().ok().map(|stamp| stamp.id);
-        let waiting = staged.waiting.iter().filter_map(|at| id(&self.batch[*at]));
-        let waiting: std::collections::BTreeSet<_> = waiting.collect();
-        for id in self.batch[..staged.taken].iter().filter_map(id) {
-            if !waiting.contains(&id) {
-                progress.insert(id, self.batch_number);
+    /// A message that has a row now must get no second one when its dead letter is tried again.
+    pub(super) fn into_staged(self) -> Staged {
+        let count = self.encoded.len() * usize::from(self.may_have_letters);
+        let sent = Vec::from_iter((0..count).map(|at| self.encoded.entry_index(at)));
+        let staged = self.encoded.into_staged();
+        for index in sent {
+            let refusal = staged
+                .refused
+                .binary_search_by_key(&index, |refusal| refusal.index);
+            if let (Ok(stamp), Err(_)) = (self.batch[index].stamp(), refusal) {
+                self.progress
+                    .insert(id_of_letter(stamp.id), self.batch_number);
             }
         }
         staged
+    }
+}
+
+/// The id that [`Stamped::for_resending`](corqtt_shards::sinks::Stamped::for_resending) gives.
+const fn id_of_letter(id: Id) -> Id {
+    Id {
+        origin: !id.origin,
+        ..id
     }
 }
