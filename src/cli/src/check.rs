@@ -359,6 +359,18 @@ fn memory_store_notes(settings: &Settings, has_kafka: bool) -> Vec<String> {
     notes
 }
 
+fn refusal_note(settings: &Settings, has_kafka: bool) -> Option<String> {
+    let has_receiver = has_kafka
+        || !settings.events.webhooks.is_empty()
+        || !settings.sinks.is_empty()
+        || (settings.mqtt_bridges.iter()).any(|bridge| !bridge.outbound.is_empty());
+    has_receiver.then(|| {
+        "a message that an output's receiver refuses becomes a dead letter at once, and loses its place in the order if it is accepted later; \
+         dead letters that fill half of their output's share stop its queue, so delete or resend them, or give the output drop-oldest"
+            .to_owned()
+    })
+}
+
 fn add_remarks(
     text: &mut String,
     settings: &Settings,
@@ -384,6 +396,7 @@ fn add_remarks(
     let of_rules = auth.map(|auth| auth.notes(settings)).unwrap_or_default();
     let of_logins = auth.map(|auth| auth.login_notes(settings));
     let of_store = memory_store_notes(settings, bridge.is_some());
+    let of_outputs = refusal_note(settings, bridge.is_some());
     let notes: Vec<_> = notices
         .chain(&expiring)
         .chain(&of_rules)
@@ -391,6 +404,7 @@ fn add_remarks(
         .chain(&of_sockets)
         .chain(&of_http)
         .chain(&of_store)
+        .chain(&of_outputs)
         .collect();
     if !notes.is_empty() {
         text.push_str("notes:\n");
