@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::dial::{Dialer, Pass, Versions};
 use super::flow::Blame;
-use super::identity::Identity;
+use super::identity::{Identity, Rivalry};
 use super::letters::Resend;
 use super::order::Order;
 use super::pacing::BACKOFF;
@@ -38,6 +38,7 @@ pub(super) struct Driver<'a> {
     dialer: Dialer,
     versions: Versions,
     identity: Identity,
+    pub(super) rivalry: Rivalry,
     dialing: BoxFuture<'static, Dialing>,
     /// The end of the pause before the next pass.
     dials_at: Instant,
@@ -47,12 +48,18 @@ pub(super) struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    pub(super) fn new(relay: Relay<'a>, dialer: Dialer, identity: Identity) -> Self {
+    pub(super) fn new(
+        relay: Relay<'a>,
+        dialer: Dialer,
+        identity: Identity,
+        rivalry: Rivalry,
+    ) -> Self {
         Self {
             versions: relay.versions(),
             relay,
             dialer,
             identity,
+            rivalry,
             dialing: pending().boxed(),
             dials_at: Instant::now(),
             failures: 0,
@@ -60,7 +67,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Runs until an order ends these settings, and returns that order. The error says why the local connection was lost.
+    /// Runs until an order ends these settings, and returns that order. The error says why the local connection has to end.
     pub(super) async fn run(
         &mut self,
         orders: &mut watch::Receiver<Order>,
@@ -203,6 +210,15 @@ impl<'a> Driver<'a> {
         let (why, blame) = match lost {
             Lost::Local(why) => return Err(why),
             Lost::Remote { why, blame } => (why, blame),
+            Lost::TakenOver(why) => {
+                self.rivalry.note_takeover();
+                if self.rivalry.is_lost() {
+                    return Err(
+                        "a copy of this site has its client id, so it takes a new one".to_owned(),
+                    );
+                }
+                (why, Blame::Nobody)
+            }
         };
         if let Some((remote, is_counted)) = self.relay.detach(blame, now_ms()) {
             let why = self

@@ -156,6 +156,11 @@ impl Flow {
         }
     }
 
+    /// Whether both brokers mark the messages that they pass on, which ends any loop between them.
+    pub(super) fn set_marked(&mut self, is_marked: bool) {
+        self.loops.set_marked(is_marked);
+    }
+
     /// Takes a PUBLISH of the source. Without `id`, nobody waits for an acknowledgement.
     pub(super) fn handle_publish(
         &mut self,

@@ -2,6 +2,7 @@
 //! The client id of a bridge whose settings name none. It is recorded in the local session, and so follows the queue.
 
 use std::fs::read_to_string;
+use std::time::{Duration, Instant};
 
 use corqtt_codec::QoS;
 use corqtt_settings::Settings;
@@ -12,6 +13,12 @@ use super::short_hash;
 
 /// Containers often lack the first.
 const MACHINE_FILES: [&str; 2] = ["/etc/machine-id", "/proc/sys/kernel/random/boot_id"];
+
+/// After so many takeovers a site gives up its id. A copy does so before the site that has generated it.
+const TAKEOVERS_OF_COPY: u8 = 2;
+const TAKEOVERS_OF_ORIGINAL: u8 = 4;
+/// Takeovers that lie further apart are no rivalry.
+const TAKEOVER_SPAN: Duration = Duration::from_secs(60);
 
 /// What tells a single broker from all others, also after a restart. `stored_seed` is the random number of its store. The name
 /// and the machine tell apart sites that were made from one disk image.
@@ -75,5 +82,46 @@ impl Identity {
             Self::Generated(id) => settings.with_default_client_id(id),
             Self::Named => settings.clone(),
         }
+    }
+}
+
+/// Notices that a running copy of this site has its generated id. A site that was restored or moved has no such rival.
+#[derive(Debug, Default)]
+pub(super) struct Rivalry {
+    /// `None`: the id stays.
+    takeovers_max: Option<u8>,
+    takeovers: u8,
+    last: Option<Instant>,
+}
+
+impl Rivalry {
+    /// `site_id` is that of a single broker. The nodes of a cluster may take a bridge from each other.
+    pub(super) fn new(
+        identity: &Identity,
+        site_id: Option<&str>,
+        bridge: &MqttBridgeSettings,
+    ) -> Self {
+        let may_change = !bridge.has_client_id && *identity != Identity::Named;
+        let takeovers_max = site_id.filter(|_| may_change).map(|site_id| {
+            match *identity == Identity::generate(site_id, &bridge.name) {
+                true => TAKEOVERS_OF_ORIGINAL,
+                false => TAKEOVERS_OF_COPY,
+            }
+        });
+        Self {
+            takeovers_max,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn note_takeover(&mut self) {
+        let last = self.last.replace(Instant::now());
+        let is_recent = last.is_some_and(|at| at.elapsed() < TAKEOVER_SPAN);
+        self.takeovers = if is_recent { self.takeovers } else { 0 }.saturating_add(1);
+    }
+
+    /// Whether the bridge has to take a new id.
+    pub(super) fn is_lost(&self) -> bool {
+        self.takeovers_max.is_some_and(|max| self.takeovers >= max)
     }
 }

@@ -356,6 +356,7 @@ impl MqttBridges {
                 resends,
                 left_open: Vec::new(),
                 identity: None,
+                ceded: None,
                 status: Status::new(order, bridge.report.clone()),
             };
             self.runtime()?.spawn(task.run());

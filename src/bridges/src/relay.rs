@@ -47,7 +47,12 @@ pub(super) type LeftOpen = Vec<BTreeSet<PacketId>>;
 /// Why a connection has ended.
 pub(super) enum Lost {
     Local(String),
-    Remote { why: String, blame: Blame },
+    Remote {
+        why: String,
+        blame: Blame,
+    },
+    /// Another client of the remote has connected with the bridge's id.
+    TakenOver(String),
 }
 
 impl Lost {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use corqtt_codec::QoS;
 use corqtt_platform::backoff::Backoff;
+use corqtt_port::kernel;
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use corqtt_shards::BridgeSession;
 use tokio::sync::{mpsc, watch};
@@ -15,7 +16,7 @@ use super::dial::Dialer;
 use super::driver::Driver;
 use super::handshake::disconnect;
 use super::host::Host;
-use super::identity::Identity;
+use super::identity::{Identity, Rivalry};
 use super::letters::Resend;
 use super::local::Local;
 use super::order::Order;
@@ -46,6 +47,8 @@ pub(super) struct Task {
     pub(super) left_open: LeftOpen,
     /// Of the last local session. The next one takes it over if that session has been ended.
     pub(super) identity: Option<Identity>,
+    /// Was left to a copy of this site. The session may still have its record.
+    pub(super) ceded: Option<Identity>,
 }
 
 /// This node's recent attempts to open the session.
@@ -193,7 +196,9 @@ impl Task {
                     bridge.sees_tenants,
                 )
                 .await?;
-            expected = Identity::of_session(&session.subscriptions, bridge).unwrap_or(expected);
+            let recorded = Identity::of_session(&session.subscriptions, bridge);
+            expected =
+                (recorded.filter(|own| Some(own) != self.ceded.as_ref())).unwrap_or(expected);
             if expected.apply(bridge).state_topic == state_topic {
                 self.identity = Some(expected);
                 return Ok((local, session));
@@ -217,6 +222,7 @@ impl Task {
         if local.has_session {
             self.left_open.clear();
         }
+        let rivalry = Rivalry::new(&identity, self.host.site_id.as_deref(), configured);
         let is_queued = |rule: &Rule| rule.qos() > QoS::AtMostOnce && !settings.clean_session;
         let dialer = Dialer {
             keeps_order: local.has_session && settings.inbound.iter().any(is_queued),
@@ -234,13 +240,19 @@ impl Task {
             &dialer.placement,
             std::mem::take(&mut self.left_open),
         );
-        let mut driver = Driver::new(relay, dialer, identity);
+        let mut driver = Driver::new(relay, dialer, identity, rivalry);
         match driver.run(&mut self.orders, &mut self.resends).await {
             Ok(order) => {
                 driver.close(&order).await;
                 Ok(())
             }
             Err(why) => {
+                if driver.rivalry.is_lost() {
+                    // copies may be alike in all else
+                    let random = kernel::random().unwrap_or_else(|_| kernel::wall_ns());
+                    let new = Identity::generate(&random.to_string(), &configured.name);
+                    self.ceded = self.identity.replace(new);
+                }
                 self.left_open = driver.abandon();
                 Err(why)
             }

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a bridge does when its settings say little: QoS, client id, wills, and retained messages after a partition."""
 
+import shutil
 import time
 
 import pytest
@@ -74,6 +75,39 @@ def test_the_client_id_stays_when_the_node_is_renamed(bed):
         site.stop()
     assert ids[0] == ids[1]
     assert {message.topic for message in states.receive(4)} == {f"$SYS/broker/connection/{ids[0]}/state"}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["original", "copy"], ids=["alike", "renamed"])
+def test_a_site_and_its_running_copy_end_with_different_ids(bed, name):
+    remote = bed.broker()
+    conf = yaml.safe_dump({"mqtt": {"bridges": [bridge(remote.bridge_port, rule("cmd", "in"))]}})
+
+    def start(folder, node):
+        site = SpawnedBroker(conf=conf, arguments=["--storage-way=fjall", f"--storage-path={bed.directory / folder}", f"--node-name={node}"])
+        bed.callback(site.kill)
+        return site
+
+    def ids():
+        return [report(site)["client_id"] for site in sites]
+
+    first = report(site := start("original", "original"))["client_id"]
+    site.stop()
+    shutil.copytree(bed.directory / "original", bed.directory / "copy")
+    sites = [start("original", "original"), start("copy", name)]
+    await_fact(lambda: len(set(ids())) == 2, "one has taken a new id", 60)
+    settled = ids()
+    assert first == settled[0] if name == "copy" else first in settled
+    receivers, there = [bed.client(site, "cmd") for site in sites], bed.client(remote)
+    for number in range(20):
+        there.publish("cmd", b"%d" % number, qos=1)
+    for receiver in receivers:
+        assert [int(message.payload) for message in receiver.receive(20)] == list(range(20))
+
+    for site in sites:
+        site.stop()
+    sites = [start("original", "original"), start("copy", name)]
+    assert ids() == settled
 
 
 @pytest.mark.full

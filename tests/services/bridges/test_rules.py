@@ -3,7 +3,7 @@
 
 import pytest
 
-from harness import V311
+from harness import V5, V311
 from harness.bridges.brokers import bridge, report, rule
 from harness.bridges.testbed import until
 from harness.login import first_login
@@ -78,9 +78,14 @@ def test_what_no_rule_has_ever_asked_for_is_no_dead_letter(bed):
 
 
 @pytest.mark.full
-def test_a_client_that_polls_is_not_taken_for_a_loop(bed):
+@pytest.mark.parametrize(
+    ("version", "rules"),
+    [(V311, [rule("req"), rule("res", "in"), rule("other", "both")]), (V5, [rule("#", "both")])],
+    ids=["no-way-back", "marked"],
+)
+def test_a_client_that_polls_is_not_taken_for_a_loop(bed, version, rules):
     remote = bed.broker()
-    site = bed.site(bridge(remote.bridge_port, rule("req"), rule("res", "in"), rule("other", "both"), version=V311))
+    site = bed.site(bridge(remote.bridge_port, *rules, version=version))
     client, service = bed.client(site, "res"), bed.client(remote, "req")
     for _ in range(200):
         client.publish("req", b"get", qos=1)

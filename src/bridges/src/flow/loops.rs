@@ -39,6 +39,8 @@ const REMEMBERED_MAX: usize = 1 << 16;
 pub(super) struct Loops {
     /// The bridge's rules for the other direction.
     returning: Vec<Rule>,
+    /// Both brokers mark the messages, so equal ones need no test.
+    is_marked: bool,
     /// A sample of the recent messages, by their hashes.
     slots: Vec<Slot>,
     test: Option<Test>,
@@ -93,8 +95,16 @@ impl Loops {
         }
     }
 
+    pub(super) fn set_marked(&mut self, is_marked: bool) {
+        self.is_marked = is_marked;
+        self.test.take_if(|_| is_marked);
+    }
+
     /// Notes a message from the source.
     pub(super) fn is_echo(&mut self, message: &Message, now_ms: u64) -> bool {
+        if self.is_marked {
+            return false;
+        }
         let hash = xxh3_64_with_seed(&message.payload, xxh3_64(message.topic.as_bytes()));
         self.damped.take_if(|damped| damped.until_ms <= now_ms);
         if let Some(damped) = &mut self.damped

@@ -305,13 +305,17 @@ fn disconnected(end: &Disconnect<'_>) -> Lost {
             | ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED
             | ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED
     );
+    let why = format!(
+        "the remote has disconnected with {}{}; {}",
+        describe(end.reason, end.reason_string),
+        referral(end.server_reference),
+        advice(end.reason)
+    );
+    if end.reason == ReasonCode::SESSION_TAKEN_OVER {
+        return Lost::TakenOver(why);
+    }
     Lost::Remote {
-        why: format!(
-            "the remote has disconnected with {}{}; {}",
-            describe(end.reason, end.reason_string),
-            referral(end.server_reference),
-            advice(end.reason)
-        ),
+        why,
         blame: if may_blame {
             Blame::InFlight
         } else {

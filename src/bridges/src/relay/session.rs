@@ -63,6 +63,9 @@ impl Relay<'_> {
             .releases
             .handle_connected(has_session, has_moved, &mut self.local.link.output);
         self.inbound.mapping.set_source(remote.broker_id.as_deref());
+        for flow in [&mut self.outbound.flow, &mut self.inbound.flow] {
+            flow.set_marked(self.settings.has_via && remote.broker_id.is_some());
+        }
         if !has_session {
             self.subscriptions.forget(endpoint, |_| true);
         }
