@@ -67,7 +67,9 @@ struct Entry {
     dup: bool,
     /// No rule takes the message, which therefore has its source's topic.
     lacks_rule: bool,
-    /// A connection has ended while it was in flight, so no other message is sent with it.
+    /// The target has ended a connection while it was in flight.
+    was_in_flight_at_close: bool,
+    /// That has happened twice, or while it was the oldest. No other message is sent with it.
     goes_alone: bool,
     /// The connections in a row that have ended while it was the only one sent.
     closes: u8,
@@ -97,6 +99,8 @@ pub(super) struct Target<'a> {
     pub(super) limits: &'a Limits,
     /// QoS 2 messages between PUBREC and PUBCOMP.
     pub(super) unreleased: usize,
+    /// The target owes an answer for one of those.
+    pub(super) is_releasing: bool,
     /// Whether this broker has had the message before.
     pub(super) has_seen: &'a dyn Fn(&Message) -> bool,
     pub(super) output: &'a mut Vec<u8>,
@@ -128,6 +132,8 @@ pub(super) struct Flow {
     paused_until_ms: u64,
     /// The last message was sent while none was in flight.
     is_last_alone: bool,
+    /// [`Target::is_releasing`] of the last turn. The target may close at that too.
+    is_releasing: bool,
     /// No message follows the one in flight.
     must_stay_alone: bool,
     /// The target has accepted a message since the last look.
@@ -237,6 +243,7 @@ impl Flow {
             step,
             dup,
             lacks_rule: false,
+            was_in_flight_at_close: false,
             goes_alone: false,
             closes: 0,
             sent_ms: 0,
@@ -336,12 +343,16 @@ impl Flow {
     pub(super) fn handle_target_lost(&mut self, blame: Blame) -> bool {
         self.begun.append(&mut self.waiting);
         self.loops.abandon_test();
-        let is_counted = blame == Blame::InFlight && self.inflight == 1 && self.is_last_alone;
+        let (is_blamed, mut is_oldest) = (blame == Blame::InFlight, true);
+        let is_counted =
+            is_blamed && self.inflight == 1 && self.is_last_alone && !self.is_releasing;
         for at in 0..self.begun.len() {
             let entry = &mut self.begun[at];
             if entry.is_in_flight() {
                 (entry.step, entry.dup) = (Step::Due, true);
-                entry.goes_alone |= blame == Blame::InFlight;
+                let is_suspect = std::mem::take(&mut is_oldest) || entry.was_in_flight_at_close;
+                entry.goes_alone |= is_blamed && is_suspect;
+                entry.was_in_flight_at_close |= is_blamed;
                 entry.closes = if is_counted {
                     entry.closes.saturating_add(1)
                 } else {
@@ -379,6 +390,7 @@ impl Flow {
 
     /// Writes as many messages as the target's limits and the rate allow.
     pub(super) fn send(&mut self, target: &mut Target<'_>, now_ms: u64) {
+        self.is_releasing = target.is_releasing;
         let is_held = self
             .loops
             .holds(self.bytes() + self.qos0_bytes() >= BYTES_MAX / 2, now_ms);
@@ -576,7 +588,7 @@ impl Flow {
             }
             self.cursor += 1;
         };
-        next.filter(|at| self.inflight == 0 || !self.begun[*at].goes_alone)
+        next.filter(|at| self.inflight == 0 && !self.is_releasing || !self.begun[*at].goes_alone)
     }
 
     /// `[MQTT5-3.3.4-7]`

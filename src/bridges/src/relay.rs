@@ -372,6 +372,7 @@ impl<'a> Relay<'a> {
             &mut Target {
                 limits: &limits,
                 unreleased: 0,
+                is_releasing: false,
                 has_seen: &has_seen,
                 output: &mut self.local.link.output,
             },
@@ -406,6 +407,7 @@ impl<'a> Relay<'a> {
                     &mut Target {
                         limits,
                         unreleased: releases.len(),
+                        is_releasing: releases.awaited().is_some(),
                         has_seen: &has_seen,
                         output,
                     },

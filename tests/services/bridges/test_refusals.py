@@ -28,7 +28,7 @@ class Hub(kinds.Connecting):
 
     def __init__(self, version=V5):
         self.refused, self.attempts = {"bad"}, collections.Counter()
-        self.remote = Remote(version, self.judge)
+        self.remote = Remote(version, self.judge, receive_maximum=20)
         super().__init__(self.remote.bridge_port)
         self.enter_context(contextlib.closing(self.remote))
 

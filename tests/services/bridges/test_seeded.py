@@ -95,7 +95,8 @@ class Case:
 
     def check(self):
         # a message that is refused, also by closing or by silence, loses its place
-        refuses = any(of.kind == wire.PUBLISH and of.action in (IGNORE, REFUSE, CLOSE) for of in self.outbound.moods.spells)
+        spells = [of for of in self.outbound.moods.spells if of.kind not in (wire.CONNECT, wire.SUBSCRIBE, wire.PUBREL)]
+        refuses = any(of.action in (REFUSE, CLOSE) or (of.kind, of.action) == (wire.PUBLISH, IGNORE) for of in spells)
         self.outbound.check(keeps_order=not refuses, once=True)
         self.inbound.check(keeps_order=True, once=True)
         self.events.check(keeps_order=True, once=False)

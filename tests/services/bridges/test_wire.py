@@ -30,10 +30,15 @@ def test_a_remote_that_lost_its_session_gets_again_what_was_in_flight(bed, serve
     remote.expect(PUBREL)
     remote.close()
     remote = accept(server, present=True)
-    assert (remote.expect(PUBREL).pid, remote.expect(PUBLISH).pid) == (first.pid, second.pid)
+    assert remote.expect(PUBREL).pid == first.pid
     remote.close()
     remote = accept(server, present=False)
-    assert [remote.expect(PUBLISH).topic for _ in range(2)] == ["received", "sent"]
+    assert remote.expect(PUBLISH).topic == "received"
+    remote.send(wire.ack(PUBREC, first.pid))
+    remote.send(wire.ack(PUBCOMP, remote.expect(PUBREL).pid))
+    # alone, since a connection has ended at it
+    again = remote.expect(PUBLISH)
+    assert (again.topic, again.pid) == ("sent", second.pid)
     remote.close()
 
 
@@ -77,6 +82,8 @@ def test_ending_the_local_session_purges_its_queue_and_misses_nothing_later(bed,
     Api(site).delete("/api/v1/client/session", id="$bridge:hub")
     here.publish("later", qos=2)
     remote = accept(server, present=True)
-    begun, later = remote.expect(PUBLISH), remote.expect(PUBLISH)
-    assert (begun.topic, begun.pid, later.topic) == ("begun", pid, "later")
+    # alone, since the connection has ended at it
+    begun = remote.expect(PUBLISH)
+    remote.send(wire.ack(PUBREC, begun.pid))
+    assert (begun.topic, begun.pid, remote.expect(PUBLISH).topic) == ("begun", pid, "later")
     remote.close()

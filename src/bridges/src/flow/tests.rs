@@ -77,6 +77,7 @@ fn sent(flow: &mut Flow, limits: &Limits, now_ms: u64) -> Vec<u16> {
         &mut Target {
             limits,
             unreleased: 0,
+            is_releasing: false,
             has_seen: &|_| false,
             output: &mut output,
         },
