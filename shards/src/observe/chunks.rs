@@ -148,7 +148,6 @@ impl Chunks {
         held_bytes: usize,
     ) -> Option<&Output> {
         let tenant = namespace::split_topic(topic).0;
-        let mut trials = Audience::default();
         for at in audience.positions() {
             let (outlet, unsent_bytes) = (
                 &*self.outlets[at],
@@ -158,17 +157,13 @@ impl Chunks {
             let lacks_room = output.refuses()
                 && (output.level(tenant, unsent_bytes) == Level::Full
                     || is_blocked(outlet, client_id, Some(topic), unsent_bytes));
-            if lacks_room && !output.trials().wants(client_id)
+            if lacks_room
                 || self.is_store_full && is_awaited(outlet)
                 || output.refuses() && !self.has_overflow_room(output)
             {
                 output.count_refused();
                 return Some(output);
             }
-            trials.0 |= u64::from(lacks_room) << at;
-        }
-        for outlet in self.outlets(trials) {
-            outlet.output().trials().take(client_id);
         }
         None
     }
@@ -190,10 +185,9 @@ impl Chunks {
             let has_room = match output.refuses() {
                 true if is_promised => true,
                 true => {
-                    let is_open = output.level(tenant, unsent_bytes) == Level::Open
-                        && !is_blocked(outlet, event.client_id, topic, unsent_bytes);
-                    self.has_overflow_room(output)
-                        && (is_open || output.trials().take(event.client_id))
+                    output.level(tenant, unsent_bytes) == Level::Open
+                        && !is_blocked(outlet, event.client_id, topic, unsent_bytes)
+                        && self.has_overflow_room(output)
                 }
                 false => {
                     must_be_stored

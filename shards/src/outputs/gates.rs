@@ -52,18 +52,14 @@ impl Gates {
         let is_own = |gate: &Gate| {
             OutputKind::output_of_session(publisher).is_some_and(|own| *own == **gate.output.name())
         };
-        let full = self.0.iter().filter(|gate| {
+        let full = self.0.iter().find(|gate| {
             gate.filters.matches(topic)
                 && gate.output.level(tenant, 0) == Level::Full
                 && !is_own(gate)
         });
-        let full = full.map(|gate| &*gate.output);
-        // a message that one output refuses must not use up another's trial
-        let refusing = (full
-            .clone()
-            .find(|output| !output.trials().wants(publisher)))
-        .or_else(|| full.clone().find(|output| !output.trials().take(publisher)));
-        refusing.inspect(|output| output.count_refused())
+        let output = &*full?.output;
+        output.count_refused();
+        Some(output)
     }
 
     /// Whether the sink with this topic of copies has no room for a message that cannot be refused, which is then counted.
@@ -73,7 +69,6 @@ impl Gates {
         let tight = gates.find(|gate| {
             gate.queue_topic.as_deref() == Some(queue_topic)
                 && gate.output.level(tenant, 0) > Level::Open
-                && !gate.output.trials().take(topic.as_str())
         });
         tight.inspect(|gate| gate.output.count_dropped(1)).is_some()
     }

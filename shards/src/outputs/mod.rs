@@ -12,7 +12,6 @@ mod output;
 mod pressure;
 pub(crate) mod sessions;
 mod table;
-mod trials;
 
 pub use self::chunk::{Chunk, list_message};
 pub use self::directory::{Lane, Layout, Size, Spool};
@@ -23,4 +22,3 @@ pub(crate) use self::pressure::Fill;
 pub use self::pressure::{Level, Pressure};
 pub(crate) use self::table::Room;
 pub use self::table::{OutputLimits, Outputs};
-pub use self::trials::Trials;

@@ -11,7 +11,6 @@ use corqtt_session::{QueueFull, SessionKind};
 
 use super::directory::{Directory, Lane, Layout, Size, Spool};
 use super::pressure::{Fill, Level, Pressure, TenantBytes};
-use super::trials::Trials;
 
 /// Stands for no limit, and leaves room for sums.
 pub(super) const UNLIMITED: u64 = 1 << 56;
@@ -129,7 +128,6 @@ pub struct Output {
     has_remote: AtomicBool,
     remote: Mutex<Pressure>,
     tenants: Mutex<TenantBytes>,
-    trials: Trials,
     dropped: AtomicU64,
     refused: AtomicU64,
     directory: Mutex<Directory>,
@@ -160,7 +158,6 @@ impl Output {
             has_remote: false.into(),
             remote: Mutex::default(),
             tenants: Mutex::default(),
-            trials: Trials::default(),
             dropped: 0.into(),
             refused: 0.into(),
             directory: Mutex::default(),
@@ -269,11 +266,6 @@ impl Output {
         self.is_shared.load(Relaxed)
     }
 
-    #[must_use]
-    pub const fn trials(&self) -> &Trials {
-        &self.trials
-    }
-
     /// The messages and events that had no room, since the start.
     #[must_use]
     pub fn dropped(&self) -> u64 {
@@ -301,12 +293,11 @@ impl Output {
         if !fill.is_near() || !self.refuses() {
             return Pressure::default();
         }
-        let (plain, trials) = (fill.plain_level(), self.trials.renewed());
+        let plain = fill.plain_level();
         if !self.is_shared() {
             return Pressure {
                 plain,
                 tenants: plain,
-                trials,
                 ..Pressure::default()
             };
         }
@@ -319,7 +310,6 @@ impl Output {
             by_tenant: higher
                 .map(|(tenant, level)| (tenant.to_owned(), level))
                 .collect(),
-            trials,
         }
     }
 
@@ -415,7 +405,6 @@ impl Output {
 
     /// Returns whether the other nodes' levels have changed.
     pub(super) fn set_remote(&self, pressure: Pressure) -> bool {
-        self.trials.set_remote(pressure.trials);
         let mut remote = lock(&self.remote);
         self.has_remote
             .store(pressure != Pressure::default(), Relaxed);

@@ -34,8 +34,6 @@ pub struct Pressure {
     pub tenants: Level,
     /// By namespace.
     pub by_tenant: BTreeMap<String, Level>,
-    /// Set while the output wants [trials](super::Trials). It rises by one for each further trial.
-    pub trials: Option<u64>,
 }
 
 impl Pressure {
@@ -60,7 +58,6 @@ impl Pressure {
             let own = self.by_tenant.entry(tenant.clone()).or_default();
             *own = (*own).max(*level);
         }
-        self.trials = self.trials.max(other.trials);
         self.plain = self.plain.max(other.plain);
         self.tenants = self.tenants.max(other.tenants);
         (self.by_tenant).retain(|_, level| *level > self.tenants);

@@ -6,7 +6,8 @@ use std::task::{Context, Poll, ready};
 
 use corqtt_codec::namespace::ALL_TENANTS;
 use corqtt_codec::{Message, QoS, ReasonCode, TopicName};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NewLetter, NoRoom, NotResent};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NewLetter, NoRoom};
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::kernel::{boottime_ns, wall_ms};
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use corqtt_shards::outputs::OutputKind;
@@ -34,7 +35,7 @@ pub(super) struct Resend {
     pub(super) message: Message,
     /// No operator has asked for it.
     pub(super) is_retry: bool,
-    pub(super) reply_to: oneshot::Sender<Result<(), NotResent>>,
+    pub(super) reply_to: oneshot::Sender<Result<(), NotAccepted>>,
 }
 
 /// The message of a letter to retry. A bridge's messages expire by the clock of its flows.
@@ -65,7 +66,7 @@ pub(super) fn message_of(letter: &DeadLetter) -> Option<Message> {
 pub(super) fn apply_rules(
     bridge: Option<&MqttBridgeSettings>,
     letter: &mut DeadLetter,
-) -> Result<(), NotResent> {
+) -> Result<(), NotAccepted> {
     let Content::Message {
         is_outbound, topic, ..
     } = &mut letter.content
@@ -75,7 +76,7 @@ pub(super) fn apply_rules(
     if letter.reason != Skip::NoRule.name() {
         return Ok(());
     }
-    let is_gone = || NotResent::Unavailable("the settings no longer have this bridge".to_owned());
+    let is_gone = || NotAccepted::Failed("the settings no longer have this bridge".to_owned());
     let bridge = bridge.ok_or_else(is_gone)?;
     let rules = if *is_outbound {
         &bridge.outbound
@@ -86,7 +87,7 @@ pub(super) fn apply_rules(
         .ok()
         .and_then(|topic| Rule::map(rules, topic));
     let has_no_rule =
-        || NotResent::Refused("no rule of the bridge takes its topic; add one".to_owned());
+        || NotAccepted::Refused("no rule of the bridge takes its topic; add one".to_owned());
     *topic = parts.ok_or_else(has_no_rule)?.concat();
     Ok(())
 }

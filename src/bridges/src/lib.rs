@@ -48,8 +48,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_codec::Message;
-use corqtt_events::dead_letters::{DeadLetter, NotResent};
+use corqtt_events::dead_letters::DeadLetter;
 use corqtt_events::healing::Receivers;
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::locks::lock;
 use corqtt_shards::{BridgeRequest, Probe, SessionKind};
 use futures_channel::oneshot;
@@ -252,11 +253,11 @@ impl MqttBridges {
     ///
     /// # Errors
     /// Why the remote may not have the message.
-    pub async fn resend(&self, source: &str, message: Message) -> Result<(), NotResent> {
+    pub async fn resend(&self, source: &str, message: Message) -> Result<(), NotAccepted> {
         // before 5.0, that is how a remote refuses a message
         let closed = "the remote has closed the connection, or has not answered";
         let answer = self.send(source, message, false).await;
-        answer.unwrap_or_else(|| Err(NotResent::Refused(closed.to_owned())))
+        answer.unwrap_or_else(|| Err(NotAccepted::Refused(closed.to_owned())))
     }
 
     /// Whether this node runs the bridge or the sink of a source of dead letters.
@@ -271,11 +272,9 @@ impl MqttBridges {
         source: &str,
         message: Message,
         is_retry: bool,
-    ) -> Option<Result<(), NotResent>> {
+    ) -> Option<Result<(), NotAccepted>> {
         let (kind, _) = source.split_once('/').unwrap_or_default();
-        let down = Err(NotResent::Unavailable(format!(
-            "the {kind} is not connected"
-        )));
+        let down = Err(NotAccepted::Failed(format!("the {kind} is not connected")));
         let Some(bridge) = self.of_source(source) else {
             return Some(down);
         };
@@ -312,7 +311,7 @@ impl MqttBridges {
     ///
     /// # Errors
     /// There still is no such rule.
-    pub fn apply_rules(&self, source: &str, letter: &mut DeadLetter) -> Result<(), NotResent> {
+    pub fn apply_rules(&self, source: &str, letter: &mut DeadLetter) -> Result<(), NotAccepted> {
         let name = source.strip_prefix("bridge/");
         let all = self.all();
         let bridge = all.iter().find_map(|task| match &*task.orders.borrow() {
@@ -407,10 +406,10 @@ impl Receivers for MqttBridges {
         &'a self,
         source: &'a str,
         letter: &'a DeadLetter,
-    ) -> BoxFuture<'a, Option<Result<(), NotResent>>> {
+    ) -> BoxFuture<'a, Option<Result<(), NotAccepted>>> {
         Box::pin(async move {
             let message = letters::message_of(letter).filter(|_| self.runs(source))?;
-            let is_silent = || Err(NotResent::Unavailable("there is no answer".to_owned()));
+            let is_silent = || Err(NotAccepted::Failed("there is no answer".to_owned()));
             let answer = self.send(source, message, true).await;
             Some(answer.unwrap_or_else(is_silent))
         })

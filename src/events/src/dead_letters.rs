@@ -33,8 +33,6 @@ use crate::throttle::Throttle;
 pub const OTHER_TENANT: &str =
     "the receiver is now another tenant's; give it its former tenant to send this";
 const STORE_FULL: &str = "the store takes nothing now";
-/// The time between two attempts to store letters without room.
-const STORE_RETRY: Duration = Duration::from_secs(2);
 /// How long a start waits for the letters of an earlier release.
 const MIGRATION_MAX: Duration = Duration::from_secs(5);
 /// Letters that drop free this part of their room beyond what is needed, so that few letters cost a second commit.
@@ -72,15 +70,6 @@ impl fmt::Display for NoRoom {
             false => "a refused message waits, since its dead letters have no room; send them again or delete them with corqtt ctl dead-letters",
         })
     }
-}
-
-/// Why a dead letter that was sent again stays.
-#[derive(Debug)]
-pub enum NotResent {
-    /// The receiver may well take other letters.
-    Refused(String),
-    /// The receiver would take no letter now.
-    Unavailable(String),
 }
 
 /// Selects the letters of one tenant.
@@ -277,19 +266,6 @@ impl DeadLetters {
                 stored,
                 is_store_full,
             }),
-        }
-    }
-
-    /// As [`Self::set_aside`] for letters that are not retried, each with its tenant. Waits for room.
-    pub async fn put(self: Arc<Self>, source: String, letters: Vec<(DeadLetter, Option<String>)>) {
-        let mut letters = Vec::from_iter(letters.into_iter().map(|(letter, tenant)| NewLetter {
-            letter,
-            tenant,
-            is_retried: false,
-        }));
-        while let Err(NoRoom { stored, .. }) = self.set_aside(&source, letters.clone()).await {
-            letters.drain(..stored);
-            tokio::time::sleep(STORE_RETRY).await;
         }
     }
 

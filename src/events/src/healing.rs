@@ -11,12 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_platform::backoff::Backoff;
+use corqtt_platform::delivery::NotAccepted;
 use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::dead_letters::{DeadLetter, DeadLetters, NotResent};
+use crate::dead_letters::{DeadLetter, DeadLetters};
 
 /// Between the single messages for a receiver that accepts nothing.
 const PROBES: Backoff = Backoff {
@@ -40,7 +41,7 @@ pub trait Receivers: Send + Sync {
         &'a self,
         source: &'a str,
         letter: &'a DeadLetter,
-    ) -> BoxFuture<'a, Option<Result<(), NotResent>>>;
+    ) -> BoxFuture<'a, Option<Result<(), NotAccepted>>>;
 
     /// [`DeadLetters::accepted_ms`] of another node, if that runs the source's output.
     fn accepted_elsewhere<'a>(&'a self, _source: &'a str) -> BoxFuture<'a, Option<u64>> {
@@ -157,8 +158,8 @@ impl Healing {
             }
             match self.retry(&letter).await {
                 Ok(()) => accepted.push(value),
-                Err(NotResent::Refused(_)) => refused.push(value),
-                Err(NotResent::Unavailable(_)) => {
+                Err(NotAccepted::Refused(_)) => refused.push(value),
+                Err(NotAccepted::Failed(_)) => {
                     has_failed = true;
                     break;
                 }
@@ -193,19 +194,19 @@ impl Healing {
                 let _ = self.letters.end_retries(&self.source, &[value], &[]).await;
                 self.probes = 0;
             }
-            Err(NotResent::Refused(_)) => self.next_probed_id = value.id + 1,
-            Err(NotResent::Unavailable(_)) => self.next_probed_id = value.id,
+            Err(NotAccepted::Refused(_)) => self.next_probed_id = value.id + 1,
+            Err(NotAccepted::Failed(_)) => self.next_probed_id = value.id,
         }
         self.probes_at = Instant::now() + PROBES.pause(self.probes);
     }
 
-    async fn retry(&self, letter: &DeadLetter) -> Result<(), NotResent> {
+    async fn retry(&self, letter: &DeadLetter) -> Result<(), NotAccepted> {
         for receivers in self.letters.receivers() {
             if let Some(answer) = receivers.retry(&self.source, letter).await {
                 return answer.inspect(|()| self.letters.note_acceptance(&self.source));
             }
         }
-        Err(NotResent::Unavailable("no node runs its output".to_owned()))
+        Err(NotAccepted::Failed("no node runs its output".to_owned()))
     }
 
     async fn accepted_ms(&self) -> u64 {

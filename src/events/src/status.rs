@@ -4,11 +4,12 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use corqtt_platform::delivery::NotAccepted;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::webhook::Webhook;
-use crate::dead_letters::{Content, DeadLetter, NotResent};
+use crate::dead_letters::{Content, DeadLetter};
 use crate::delivery::Metrics;
 use crate::healing::Receivers;
 
@@ -57,7 +58,7 @@ impl Receivers for Status {
         &'a self,
         source: &'a str,
         letter: &'a DeadLetter,
-    ) -> BoxFuture<'a, Option<Result<(), NotResent>>> {
+    ) -> BoxFuture<'a, Option<Result<(), NotAccepted>>> {
         Box::pin(async move {
             match letter.content {
                 #[cfg(feature = "full")]

@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::dead_letters::{DeadLetters, NotResent, OTHER_TENANT};
+use crate::dead_letters::{DeadLetters, OTHER_TENANT};
 use crate::delivery::{BufferFile, Driver, Health, Metrics, Options, Orders, Reader, Sender};
 use crate::lists::Lists;
 use crate::spools::Spools;
@@ -150,21 +150,21 @@ impl Webhook {
     }
 
     /// Sends a dead letter's JSON once, past the queue.
-    pub async fn resend(&self, id: u128, event: &[u8]) -> Result<(), NotResent> {
+    pub async fn resend(&self, id: u128, event: &[u8]) -> Result<(), NotAccepted> {
         let (endpoint, tenant) = (self.endpoint(), group::tenant_in(event));
         if !endpoint.settings().selection.covers(tenant.as_deref()) {
-            return Err(NotResent::Refused(OTHER_TENANT.to_owned()));
+            return Err(NotAccepted::Refused(OTHER_TENANT.to_owned()));
         }
         if endpoint.held_for().is_some() {
             let why = "the receiver has asked for a pause, with 410 or Retry-After";
-            return Err(NotResent::Unavailable(why.to_owned()));
+            return Err(NotAccepted::Failed(why.to_owned()));
         }
         endpoint
             .resend(id, event)
             .await
             .map_err(|answer| match answer {
-                NotAccepted::Refused(reason) => NotResent::Refused(reason),
-                NotAccepted::Failed(failure) => NotResent::Unavailable(failure.to_string()),
+                NotAccepted::Refused(reason) => NotAccepted::Refused(reason),
+                NotAccepted::Failed(failure) => NotAccepted::Failed(failure.to_string()),
             })?;
         self.health.metrics().sent.fetch_add(1, Relaxed);
         Ok(())

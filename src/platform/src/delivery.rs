@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Is a message bad, or is its receiver? Bridges, webhooks, Kafka and sinks say what they saw, and [`judge`] decides.
-//! Nothing here does I/O.
+//! What bridges, webhooks, Kafka and sinks share to sort their receivers' answers, and to size their requests. Nothing here does I/O.
 
 mod bisection;
 mod size;
@@ -19,38 +18,6 @@ pub enum NotAccepted<F = String> {
     Refused(String),
     /// Anything else. The queue waits.
     Failed(F),
-}
-
-/// Why a receiver has not taken a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// It objects to the content. A receiver that is set up wrongly says the same of every message.
-    Refused,
-    /// It objects in a way that only a message can cause.
-    Invalid,
-    /// A timeout, an overload, a wrong login: nothing is known about the messages.
-    NotNow,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Send fewer messages at a time.
-    Split,
-    /// The request's only message is at fault.
-    SetAside,
-    Wait,
-}
-
-/// The verdict on a failed request of so many `messages`. `takes_others`: the receiver has accepted a later message before this
-/// answer, or together with it.
-#[must_use]
-pub const fn judge(answer: Answer, messages: usize, takes_others: bool) -> Verdict {
-    match answer {
-        Answer::Refused | Answer::Invalid if messages > 1 => Verdict::Split,
-        Answer::Invalid => Verdict::SetAside,
-        Answer::Refused if takes_others => Verdict::SetAside,
-        Answer::Refused | Answer::NotNow => Verdict::Wait,
-    }
 }
 
 /// Reads the header `Retry-After`: seconds, or a date.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use corqtt_codec::namespace::{self, ALL_TENANTS};
 use corqtt_codec::{Message, PacketId, QoS, ReasonCode, TopicName};
-use corqtt_events::dead_letters::NotResent;
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_shards::{Probe, RetainedSearch};
 use futures_channel::oneshot;
 use tokio::time::timeout;
@@ -181,7 +181,7 @@ impl Relay<'_> {
 
     fn refuse_resend(&mut self, why: String) {
         if let Some(resend) = self.remote.as_mut().and_then(|remote| remote.resend.take()) {
-            drop(resend.reply_to.send(Err(NotResent::Refused(why))));
+            drop(resend.reply_to.send(Err(NotAccepted::Refused(why))));
         }
     }
 
@@ -192,8 +192,8 @@ impl Relay<'_> {
         let answer = match code {
             // some brokers answer a repeated QoS 2 message with this code
             ReasonCode::PACKET_IDENTIFIER_IN_USE if is_repeat => Ok(()),
-            _ if is_refusal(code) => Err(NotResent::Refused(why())),
-            _ if code.is_error() => Err(NotResent::Unavailable(why())),
+            _ if is_refusal(code) => Err(NotAccepted::Refused(why())),
+            _ if code.is_error() => Err(NotAccepted::Failed(why())),
             _ => Ok(()),
         };
         if let Some(id) = resent.qos2_id.filter(|_| answer.is_ok()) {
@@ -221,7 +221,7 @@ impl Relay<'_> {
             open_id: resent.qos2_id,
             closes,
         });
-        let refusal = || Err(NotResent::Refused(CLOSED.to_owned()));
+        let refusal = || Err(NotAccepted::Refused(CLOSED.to_owned()));
         if closes >= CLOSES_MAX && resent.resend.reply_to.send(refusal()).is_ok() {
             self.forget_unanswered();
         }

@@ -6,9 +6,8 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use corqtt_codec::{Message, namespace};
-use corqtt_events::dead_letters::{
-    Content, DeadLetter, DeadLetters, NewLetter, NotResent, OTHER_TENANT,
-};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NewLetter, OTHER_TENANT};
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::kernel::wall_ms;
 use corqtt_settings::sinks::SinkSettings;
 use corqtt_settings::sources::EVERY_TENANT;
@@ -82,8 +81,8 @@ impl Worker {
             }) => {
                 let outcome = self.resend(&mut writer, &message).await;
                 drop(reply_to.send(match outcome.clone() {
-                    Ok(answer) => answer.map_err(NotResent::Refused),
-                    Err(failure) => Err(NotResent::Unavailable(failure.into())),
+                    Ok(answer) => answer.map_err(NotAccepted::Refused),
+                    Err(failure) => Err(NotAccepted::Failed(failure.into())),
                 }));
                 drop(outcome?);
             }

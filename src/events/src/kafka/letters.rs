@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The dead letters of records that Kafka has rejected.
 
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::bridge::{Action, Event, Kind};
 use corqtt_port::kernel::wall_ms;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::dead_letters::{Content, DeadLetter, NewLetter, NotResent};
+use crate::dead_letters::{Content, DeadLetter, NewLetter};
 use crate::delivery::{Entry, Origin};
 
 /// An encoded entry, and who waits to hear whether Kafka has taken it.
-pub(super) type Resend = (Vec<u8>, oneshot::Sender<Result<(), NotResent>>);
+pub(super) type Resend = (Vec<u8>, oneshot::Sender<Result<(), NotAccepted>>);
 
 /// Sends dead letters to Kafka again.
 #[derive(Clone, Debug)]
@@ -20,14 +21,14 @@ impl Resender {
     ///
     /// # Errors
     /// Why Kafka may not have the record.
-    pub async fn resend(&self, letter: &DeadLetter) -> Result<(), NotResent> {
+    pub async fn resend(&self, letter: &DeadLetter) -> Result<(), NotAccepted> {
         let entry = entry_of(letter)
-            .ok_or_else(|| NotResent::Refused("it is no record for Kafka".to_owned()))?;
+            .ok_or_else(|| NotAccepted::Refused("it is no record for Kafka".to_owned()))?;
         let (reply_to, answer) = oneshot::channel();
         let _ = self.0.send((entry, reply_to)).await;
         answer
             .await
-            .unwrap_or_else(|_| Err(NotResent::Unavailable("the broker is stopping".to_owned())))
+            .unwrap_or_else(|_| Err(NotAccepted::Failed("the broker is stopping".to_owned())))
     }
 }
 

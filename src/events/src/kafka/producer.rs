@@ -22,7 +22,7 @@ use super::metrics::{Cause, Metrics};
 use super::partitioner::Partitioner;
 use super::receiver::{Item, LeaderReceiver};
 use super::record::Presence;
-use crate::dead_letters::{DeadLetters, NotResent};
+use crate::dead_letters::DeadLetters;
 use crate::delivery::{Entry, Exporter, Loan, Pass, Reader, Receiver, Sender, Sequence};
 
 const LOAN_BYTES: usize = 1 << 20;
@@ -166,9 +166,9 @@ impl<'a> Producer<'a> {
     }
 
     /// Makes one attempt, and a second one on a new connection, since an idle one can die unnoticed.
-    async fn resend(&mut self, entry: &[u8]) -> Result<(), NotResent> {
+    async fn resend(&mut self, entry: &[u8]) -> Result<(), NotAccepted> {
         let entry = letters::decode(entry)
-            .ok_or_else(|| NotResent::Refused("it cannot be read".to_owned()))?;
+            .ok_or_else(|| NotAccepted::Refused("it cannot be read".to_owned()))?;
         let item = self.item(0, entry);
         let mut answer = self.send_alone(&item).await;
         if matches!(answer, Err(NotAccepted::Failed(_))) {
@@ -177,8 +177,8 @@ impl<'a> Producer<'a> {
             answer = self.send_alone(&item).await;
         }
         answer.map_err(|answer| match answer {
-            NotAccepted::Refused(reason) => NotResent::Refused(reason),
-            NotAccepted::Failed(failure) => NotResent::Unavailable(failure.error),
+            NotAccepted::Refused(reason) => NotAccepted::Refused(reason),
+            NotAccepted::Failed(failure) => NotAccepted::Failed(failure.error),
         })?;
         self.sender.health.metrics().sent.fetch_add(1, Relaxed);
         Ok(())

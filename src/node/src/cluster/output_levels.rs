@@ -29,9 +29,6 @@ struct Levels {
     format: u8,
     /// The fields of each output's [`Pressure`].
     outputs: BTreeMap<String, (usize, usize, BTreeMap<String, usize>)>,
-    /// [`Pressure::trials`] of the outputs that have it.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    trials: BTreeMap<String, u64>,
 }
 
 /// Spawns the tasks.
@@ -89,7 +86,7 @@ fn key(node: NodeId) -> String {
 }
 
 fn encode<'a>(pressures: impl Iterator<Item = (&'a str, Pressure)>) -> Vec<u8> {
-    let (mut outputs, mut trials, mut name_bytes) = (BTreeMap::new(), BTreeMap::new(), 0);
+    let (mut outputs, mut name_bytes) = (BTreeMap::new(), 0);
     for (name, pressure) in pressures.filter(|(_, pressure)| *pressure != Pressure::default()) {
         let by_tenant = pressure.by_tenant.into_iter();
         let mut named = Vec::from_iter(by_tenant.map(|(tenant, level)| (tenant, level as usize)));
@@ -102,7 +99,6 @@ fn encode<'a>(pressures: impl Iterator<Item = (&'a str, Pressure)>) -> Vec<u8> {
                 name.to_owned(),
                 (plain, tenants, BTreeMap::from_iter(named)),
             );
-            trials.extend(pressure.trials.map(|count| (name.to_owned(), count)));
         }
     }
     if outputs.is_empty() {
@@ -111,7 +107,6 @@ fn encode<'a>(pressures: impl Iterator<Item = (&'a str, Pressure)>) -> Vec<u8> {
     let levels = Levels {
         format: FORMAT,
         outputs,
-        trials,
     };
     serde_json::to_vec(&levels).expect("its keys are strings")
 }
@@ -127,7 +122,6 @@ fn decode(value: &[u8]) -> Option<BTreeMap<String, Pressure>> {
             plain: level(plain),
             tenants: level(tenants),
             by_tenant: by_tenant.collect(),
-            trials: levels.trials.get(&name).copied(),
         };
         (name, pressure)
     });
@@ -148,7 +142,6 @@ mod tests {
             plain: Level::Tight,
             tenants,
             by_tenant: named.collect(),
-            trials: None,
         }
     }
 
@@ -165,14 +158,10 @@ mod tests {
     }
 
     #[test]
-    fn a_record_tells_of_trials() {
+    fn a_record_of_0_7_0_may_have_a_further_member() {
         let record = br#"{"format":1,"outputs":{"sink/a":[1,1,{}]},"trials":{"sink/a":7}}"#;
-        let doubting = Pressure {
-            trials: Some(7),
-            ..pressure(Level::Tight, &[])
-        };
-        assert_eq!(encode([("sink/a", doubting.clone())].into_iter()), record);
-        assert_eq!(decode(record), Some([("sink/a".into(), doubting)].into()));
+        let tight = pressure(Level::Tight, &[]);
+        assert_eq!(decode(record), Some([("sink/a".into(), tight)].into()));
     }
 
     #[test]

@@ -4,8 +4,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use corqtt_events::dead_letters::{DeadLetter, NotResent};
+use corqtt_events::dead_letters::DeadLetter;
 use corqtt_events::healing::Receivers;
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::locks::lock;
 use futures_util::future::BoxFuture;
 
@@ -56,7 +57,7 @@ impl Receivers for Runners {
         &'a self,
         source: &'a str,
         letter: &'a DeadLetter,
-    ) -> BoxFuture<'a, Option<Result<(), NotResent>>> {
+    ) -> BoxFuture<'a, Option<Result<(), NotAccepted>>> {
         Box::pin(async move {
             let node = self.find(source).await?;
             let sending = Sending {
@@ -65,7 +66,7 @@ impl Receivers for Runners {
             };
             let answer = RETRY_LETTER.ask_named(&self.sources, Some(&node), &sending);
             let answer = self.forget_without(source, answer.await.ok())?;
-            Some(answer.map_err(NotResent::Refused))
+            Some(answer.map_err(NotAccepted::Refused))
         })
     }
 

@@ -8,8 +8,9 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corqtt_codec::namespace::{self, ALL_TENANTS};
 use corqtt_codec::{Message, QoS};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NotResent, Owner};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, Owner};
 use corqtt_events::healing::Receivers;
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_shards::outputs::letter::GROUP_SOURCE;
 use corqtt_shards::{Outcome, Probe};
@@ -50,12 +51,12 @@ pub(crate) const FETCH_LETTERS: NodeRequest<Selection, Vec<(u64, String)>> =
 /// To the node that runs the letter's bridge, or else has the letter. It fails if the receiver would take no letter now.
 pub(crate) const SEND_LETTER: NodeRequest<Sending, Result<(), String>> =
     NodeRequest::slow("SendLetter", |sources, args| {
-        Box::pin(async move { fail_if_unavailable(send(sources, args).await) })
+        Box::pin(async move { keep_refusal(send(sources, args).await) })
     });
 /// As [`SEND_LETTER`], for the retry of a bridge's or a sink's letter.
 pub(crate) const RETRY_LETTER: NodeRequest<Sending, Result<(), String>> =
     NodeRequest::slow("RetryLetter", |sources, args| {
-        Box::pin(async move { fail_if_unavailable(retry(sources, args).await) })
+        Box::pin(async move { keep_refusal(retry(sources, args).await) })
     });
 /// When a source's receiver has last accepted something (ms since 1970); `None` if this node does not run its bridge or sink.
 pub(crate) const LAST_ACCEPTANCE: NodeRequest<String, Option<u64>> =
@@ -271,33 +272,33 @@ pub(crate) fn decode(letter: &str) -> Result<DeadLetter, String> {
     letter.ok_or_else(|| "the letter has another format; upgrade all nodes".to_owned())
 }
 
-fn fail_if_unavailable(answer: Result<(), NotResent>) -> Result<Result<(), String>, Failure> {
+/// A refusal is an answer to a request, and a failure is an error.
+fn keep_refusal(answer: Result<(), NotAccepted>) -> Result<Result<(), String>, Failure> {
     match answer {
         Ok(()) => Ok(Ok(())),
-        Err(NotResent::Refused(why)) => Ok(Err(why)),
-        Err(NotResent::Unavailable(why)) => Err(Failure::conflict(why)),
+        Err(NotAccepted::Refused(why)) => Ok(Err(why)),
+        Err(NotAccepted::Failed(why)) => Err(Failure::conflict(why)),
     }
 }
 
-async fn retry(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), NotResent> {
-    let letter = decode(letter).map_err(NotResent::Unavailable)?;
-    let is_elsewhere = || NotResent::Unavailable(format!("this node does not run {source}"));
+async fn retry(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), NotAccepted> {
+    let letter = decode(letter).map_err(NotAccepted::Failed)?;
+    let is_elsewhere = || NotAccepted::Failed(format!("this node does not run {source}"));
     let bridges = sources.mqtt_bridges.as_ref().ok_or_else(is_elsewhere)?;
     let answer = bridges.retry(source, &letter).await;
     answer.ok_or_else(is_elsewhere)?
 }
 
-async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), NotResent> {
-    let mut letter = decode(letter).map_err(NotResent::Refused)?;
+async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result<(), NotAccepted> {
+    let mut letter = decode(letter).map_err(NotAccepted::Refused)?;
     if let Some(bridges) = &sources.mqtt_bridges {
         bridges.apply_rules(source, &mut letter)?;
     }
     let name = source.split_once('/').map_or(&**source, |(_, name)| name);
     match letter.content {
         Content::Record { .. } => {
-            let is_gone = || {
-                NotResent::Unavailable("the settings no longer have the Kafka bridge".to_owned())
-            };
+            let is_gone =
+                || NotAccepted::Failed("the settings no longer have the Kafka bridge".to_owned());
             let kafka = sources.api.events.kafka().ok_or_else(is_gone)?;
             kafka.resend(&letter).await
         }
@@ -320,7 +321,7 @@ async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result
         }
         Content::Event { id, .. } => {
             let is_gone =
-                || NotResent::Unavailable("the settings no longer have this webhook".to_owned());
+                || NotAccepted::Failed("the settings no longer have this webhook".to_owned());
             let webhook = webhooks::find(sources, name).ok_or_else(is_gone)?;
             webhook.resend(id, &letter.payload).await
         }
@@ -345,7 +346,7 @@ async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result
                 Some(bridges) => bridges.resend(source, message).await,
                 None => {
                     let topic = local_topic(sources, source, &message.topic);
-                    let refused = |failure: Failure| NotResent::Refused(failure.detail);
+                    let refused = |failure: Failure| NotAccepted::Refused(failure.detail);
                     message.topic = topic.map_err(refused)?.into();
                     publish(sources, message).await.map(drop).map_err(refused)
                 }
@@ -354,11 +355,11 @@ async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result
     }
 }
 
-async fn send_job(sources: &Sources, group: &str, job: Message) -> Result<(), NotResent> {
-    let unavailable = |failure: Failure| NotResent::Unavailable(failure.detail);
+async fn send_job(sources: &Sources, group: &str, job: Message) -> Result<(), NotAccepted> {
+    let unavailable = |failure: Failure| NotAccepted::Failed(failure.detail);
     let probe = |to| Probe::ResendJob(group.into(), job, to);
     match sources.shards.ask(0, probe).await {
-        Ok(Outcome::NotHere) => Err(NotResent::Refused(format!(
+        Ok(Outcome::NotHere) => Err(NotAccepted::Refused(format!(
             "{} has no member; start a worker, or declare the group",
             namespace::written(namespace::of_subject(group), group)
         ))),
