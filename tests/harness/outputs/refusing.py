@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Outputs whose receivers refuse a message above a size. With `take(0)` they refuse everything."""
 
+import contextlib
 import json
 
-from harness import unique
+from harness import V5, unique
+from harness.bridges.brokers import bridge, rule
+from harness.bridges.unruly import REFUSE, Remote
 from harness.outputs import kinds
 from harness.problems import LETTERS, letters
+from harness.wire import PUBLISH
 
 # The `size` of a good and of a bad message, and the limit between them.
 GOOD, LIMIT, BAD = 0, 1000, 1200
@@ -36,6 +40,25 @@ class Sink(Refusing, kinds.Sink):
     def take(self, bytes_max):
         check = f"ADD CONSTRAINT small CHECK (length(payload) <= {bytes_max}) NOT VALID"
         self._table.server.sql(f"ALTER TABLE {self._table.name} DROP CONSTRAINT IF EXISTS small, {check}")
+
+
+class Bridge(Refusing, kinds.Connecting):
+    name = "bridge/hub"
+
+    def __init__(self, version=V5):
+        self.remote = Remote(version, receive_maximum=20)
+        super().__init__(self.remote.bridge_port)
+        self.enter_context(contextlib.closing(self.remote))
+
+    def settings(self, _directory):
+        block = bridge(self._link.port, rule(kinds.FILTER, qos=2), version=self.remote.version, notifications=False)
+        return {"mqtt": {"bridges": [block]}}
+
+    def take(self, bytes_max):
+        self.remote.judge = lambda packet: REFUSE if packet.kind == PUBLISH and len(packet.payload) > bytes_max else None
+
+    def received(self):
+        return [kinds.key_in(message.payload.decode()) for message in self.remote.messages]
 
 
 class Webhook(Refusing, kinds.Webhook):

@@ -2,35 +2,28 @@
 """A message that the remote refuses is set aside at once, and is sent again when the remote accepts anything."""
 
 import collections
-import contextlib
 import time
 
 import pytest
 
 from harness import V5, V311, wire
-from harness.bridges.brokers import bridge, rule
-from harness.bridges.unruly import CLOSE, REFUSE, Remote
-from harness.outputs import kinds
-from harness.outputs.cases import LITTLE_ROOM
+from harness.bridges.unruly import CLOSE, REFUSE
+from harness.outputs import kinds, refusing
 from harness.outputs.site import OutputSite
 from harness.problems import LETTERS, letters
 from harness.wire import PUBLISH, PUBREL
 
 HUB = "bridge/hub"
-SIZES = [1, pytest.param(3, marks=pytest.mark.full)]
 VERSIONS = [pytest.param(V311, marks=pytest.mark.full), V5]
 
 
-class Hub(kinds.Connecting):
+class Hub(refusing.Bridge):
     """Its remote refuses the messages of the publishers in `refused`."""
 
-    name = HUB
-
-    def __init__(self, version=V5):
+    def __init__(self, version):
+        super().__init__(version)
         self.refused, self.attempts = {"bad"}, collections.Counter()
-        self.remote = Remote(version, self.judge, receive_maximum=20)
-        super().__init__(self.remote.bridge_port)
-        self.enter_context(contextlib.closing(self.remote))
+        self.remote.judge = self.judge
 
     def judge(self, packet):
         if packet.kind != PUBLISH:
@@ -39,19 +32,12 @@ class Hub(kinds.Connecting):
         self.attempts[key] += 1
         return REFUSE if key[0] in self.refused else None
 
-    def settings(self, _directory):
-        block = bridge(self._link.port, rule(kinds.FILTER, qos=2), version=self.remote.version, notifications=False)
-        return {"mqtt": {"bridges": [block]}}
-
-    def received(self):
-        return [kinds.key_in(message.payload.decode()) for message in self.remote.messages]
-
 
 @pytest.fixture
 def start(bed):
-    def start_site(size=1, version=V5, **options):
+    def start_site(size=1, version=V5):
         hub = bed.enter_context(Hub(version))
-        return bed.enter_context(OutputSite(bed.directory / "site", size, hub, **options)), hub
+        return bed.enter_context(OutputSite(bed.directory / "site", size, hub)), hub
 
     return start_site
 
@@ -68,10 +54,10 @@ def publish(site, payload, qos=1, topic="a", **more):
     assert site.client().publish(f"{kinds.ROOT}/{topic}", payload, qos=qos, **more).reason < 0x80
 
 
-@pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("count", [1500, pytest.param(20_000, marks=pytest.mark.full)])
-def test_a_run_of_refused_messages_holds_up_no_good_one(start, size, count):
-    site, hub = start(size)
+@pytest.mark.full
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_run_of_refused_messages_holds_up_no_good_one_and_is_tried_once_more(start, size):
+    (site, hub), count = start(size), 1500
     bad, good = site.publish(count, name="bad", size=0), site.publish(110, name="good", size=0)
     hub.open(site)
     assert hub.await_keys(good) == good
@@ -166,15 +152,3 @@ def test_an_mqtt_3_remote_refuses_by_three_closes_at_one_message(start):
     (bad,), good = site.publish(name="bad"), site.publish(name="good")
     hub.await_keys(good)
     assert (hub.attempts[bad] >= 3, [of["reason"] for of in letters(site.api(), HUB)]) == (True, ["undeliverable"])
-
-
-def test_refused_messages_beyond_the_letters_room_wait_and_none_is_lost(start):
-    site, hub = start(blocks=LITTLE_ROOM)
-    hub.open(site)
-    site.fill(name="bad")
-    site.until(lambda: site.says("its dead letters have no room"), "status names the cause")
-    assert 0 < letter_count(site) < len(site.acknowledged)
-    hub.refused.clear()
-    hub.await_keys(site.acknowledged)
-    await_letters(site, 0)
-    assert site.nodes[0].metric("corqtt_dead_letters_dropped_total") == 0

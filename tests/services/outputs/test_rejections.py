@@ -8,7 +8,7 @@ import pytest
 from harness.outputs import refusing
 from harness.outputs.refusing import BAD, GOOD, LIMIT
 
-KINDS = ("sink", "webhook", "kafka")
+KINDS = ("sink", "bridge", "webhook", "kafka")
 # the size of the site, and what befalls the node with the queue while the receiver refuses
 FATES = [(1, "calm"), (3, "calm"), (1, "kill"), (3, "kill"), (3, "lost")]
 TABLE = pytest.mark.parametrize(
@@ -21,6 +21,7 @@ TABLE = pytest.mark.parametrize(
 def output(kind, stack, request, tmp_path):
     makers = {
         "sink": lambda: refusing.Sink(request.getfixturevalue("postgres"), tmp_path),
+        "bridge": refusing.Bridge,
         "webhook": refusing.Webhook,
         "kafka": lambda: refusing.Kafka(request.getfixturevalue("kafka")),
     }
