@@ -92,6 +92,8 @@ pub(super) fn apply_rules(
     Ok(())
 }
 
+type Storing = BoxFuture<'static, Result<(), NoRoom>>;
+
 struct Unstored {
     letter: Letter,
     is_outbound: bool,
@@ -104,7 +106,7 @@ pub(super) struct Writer {
     bridge: Arc<MqttBridgeSettings>,
     source: Arc<str>,
     next: Vec<Unstored>,
-    batch: Option<(Vec<Unstored>, BoxFuture<'static, Result<(), NoRoom>>)>,
+    batch: Option<(Vec<Unstored>, Storing)>,
     /// They had no room, and no source has them any more.
     held: Vec<Unstored>,
     /// Of the last batch.

@@ -50,6 +50,7 @@ def test_promtool_accepts_the_rules_and_the_queries_of_the_dashboard(tmp_path):
         ("CorqttStoreBacklogGrows", "store_backlog_operations", ["0+500x20"], ["0x20", "900 5000 " * 11]),
         ("CorqttGroupDeclined", "group_declined_messages", ["0x20", "3x20"], ["0x20", "0x17 3x3"]),
         ("CorqttOutputFills", "output_used_ratio", ["0+0.02x20"], ["0+0.001x20", "0.4x20", "0.8-0.02x20"]),
+        ("CorqttDeadLettersHalfFull", "dead_letters_used_ratio", ["0.6x20"], ["0.4x20"]),
         ("CorqttOutputHalfFull", "output_used_ratio", ["0.6x20"], ["0.4x20"]),
         ("CorqttOutputFull", "output_used_ratio", ["0.95x20"], ["0.8x20"]),
         ("CorqttOutputFull", "output_refused_total", ["0+5x20"], ["5x20"]),

@@ -21,15 +21,17 @@ def picky(stack):
 
 
 def publish_rejected(site):
+    """Returns what was acknowledged. A client whose events wait is refused before the output is full."""
     sent = []
     for _ in range(COUNT):
-        sent += site.publish(name="rejected", root=ROOT)
+        sent += site.offer(name="rejected", root=ROOT)
         site.publish(name="good", root=ROOT, size=0)
     return sent
 
 
 def used_part(site, output):
-    return site.nodes[0].metric("corqtt_dead_letters_used_ratio", output=re.escape(output.name))
+    series = re.escape(f'corqtt_dead_letters_used_ratio{{output="{output.name}"}}')
+    return float(re.search(rf"^{series} (.+)$", site.nodes[0].metrics_page(), re.MULTILINE)[1])
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.full)])
@@ -40,7 +42,7 @@ def test_full_dead_letters_hold_up_their_queue_until_a_command_frees_the_room(ne
     site.until(lambda: used_part(site, picky) > 0.98, "the letters have filled their room")
     assert site.says(f"the output {picky.name} has dead letters that fill 9")
     (row,) = site.api().get(LETTERS)
-    assert row["bytes"] <= SHARE // 2 and row["count"] < COUNT
+    assert row["bytes"] <= SHARE // 2 and row["count"] < len(sent)
     site.until(lambda: min(of["limit_bytes"] for of in site.queues(picky)) < 0.51 * SHARE, "the queue has the other half")
 
     if command == "delete":
