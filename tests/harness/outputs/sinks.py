@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A broker with sinks, as its operator and one publisher see it."""
 
+import base64
 import contextlib
 
 import yaml
@@ -58,6 +59,13 @@ class SinkBroker:
 
     def letters(self):
         return self.api.get(f"{LETTERS}/messages", source="sink/readings", page_size=1000)["items"]
+
+    def await_reasons(self, expected):
+        """`expected` has the payload and a part of the reason of each dead letter. A retry changes their order."""
+        letters = until(self.letters, lambda found: len(found) == len(expected), "each dead letter is listed once")
+        found = sorted((base64.b64decode(letter["payload_base64"]), letter["reason"]) for letter in letters)
+        for (payload, reason), (whole, part) in zip(found, sorted(expected), strict=True):
+            assert whole.startswith(payload) and part in reason
 
     def resend(self):
         return self.api.post(f"{LETTERS}/resend", source="sink/readings")

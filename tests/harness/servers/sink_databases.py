@@ -152,7 +152,7 @@ class Version2Handler(http.server.BaseHTTPRequestHandler):
 
     def judge(self, url, lines):
         if self.server.obstacle:
-            return self.server.obstacle, "Bad Request"
+            return self.server.obstacle, "out of order"
         if self.headers["Authorization"] != f"Token {TOKEN}":
             return 401, "unauthorized access"
         if (url.path, parse_qs(url.query)) != ("/api/v2/write", {"org": ["a & b"], "bucket": [DATABASE]}):

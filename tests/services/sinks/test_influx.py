@@ -65,12 +65,12 @@ def test_a_partial_write_costs_only_the_points_at_fault(start, measurement):
     messages = [b'{"n": %d}' % number for number in range(6000)]
     for at, payload in enumerate(bad * 15):
         messages.insert(100 * at, payload)
-    flood(site.broker, [*messages, b'{"long": "%s"}' % (b"x" * 1_000_000), b'{"n": 6000}'])
+    long = b'{"long": "%s"}' % (b"x" * 1_000_000)
+    flood(site.broker, [*messages, long, b'{"n": 6000}'])
     site.drain()
     assert [point["n"] for point in measurement.rows()] == list(range(-1, 6001))
-    parts = ["field type conflict", "field type conflict", "no JSON object", "not UTF-8"] * 15 + ["status 413"]
-    for letter, part in zip(site.letters(), parts, strict=True):
-        assert part in letter["reason"]
+    parts = ["field type conflict", "field type conflict", "no JSON object", "not UTF-8"]
+    site.await_reasons([*zip(bad, parts, strict=True)] * 15 + [(long, "status 413")])
 
 
 class Version3:
@@ -136,9 +136,9 @@ def test_the_write_api_of_version_2(start, measurement, tmp_path):
             measurement.sink(port=front.port, influxdb={"bucket": DATABASE, "org": "a & b", "token-file": f"{tmp_path}/token"})
         )
         site.await_connected()
-        front.obstacle = 400
+        front.obstacle = 503
         flood(site.broker, [b"1", b"ON", b"2"])
-        site.await_problem("Bad Request")
+        site.await_problem("status 503")
         front.obstacle = None
         site.drain()
     assert [point["value"] for point in measurement.rows()] == [1, 2]

@@ -155,9 +155,7 @@ def test_a_bad_message_costs_only_itself(start, new_table, port):
     flood(site.broker, [*messages, b'{"n": -2}', b'{"n": -3}', b'{"n": 6000}'])
     site.drain()
     assert [row["n"] for row in table.rows("n", "ORDER BY n")] == list(range(6001))
-    reasons = [letter["reason"] for letter in site.letters()]
-    for reason, part in zip(reasons, [*bad.values()] * 5 + ["check constraint"] * 2, strict=True):
-        assert part in reason
+    site.await_reasons([*bad.items()] * 5 + [(b'{"n": %d}' % n, "check constraint") for n in (-2, -3)])
     report = until(site.report, lambda report: report["out"]["messages"] == 6001, "the rows are counted")
     assert (report["failures"], report["out"]["skipped"]["refused"]) == (0, 62)
 
