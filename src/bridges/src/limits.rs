@@ -28,8 +28,9 @@ impl Limits {
         out: &mut Vec<u8>,
     ) -> Result<QoS, Skip> {
         let qos = message.qos.min(self.qos_max);
-        // [MQTT5-4.3.3-7] a delivery that has begun does not expire
-        if !dup && message.expires_at_ms.is_some_and(|at_ms| at_ms < now_ms) {
+        // [MQTT5-4.3.3-7] a QoS 2 delivery that has begun does not expire
+        let may_be_known = dup && qos == QoS::ExactlyOnce;
+        if !may_be_known && message.expires_at_ms.is_some_and(|at_ms| at_ms < now_ms) {
             return Err(Skip::Expired);
         }
         let topic = TopicName::parse(&message.topic).map_err(|_| Skip::InvalidTopic)?;

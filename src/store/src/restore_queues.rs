@@ -95,7 +95,7 @@ impl<'a> QueueRestore<'a> {
             for stored in loaded.messages {
                 range.subtract(stored.size, stored.delivery.group.is_some());
                 let expires_at_ms = stored.message.as_ref().and_then(|body| body.expires_at_ms);
-                // [MQTT5-4.3.3-7] [MQTT5-4.3.3-13] a delivery that has begun is finished even if the message has expired
+                // [MQTT5-4.3.3-7] [MQTT5-4.3.3-13] the session decides whether a message in flight may expire
                 if stored.flight.is_none() && expires_at_ms.is_some_and(|at| at <= self.now_ms) {
                     counts.messages += 1;
                     self.removed.push((client_id.clone(), stored.seq));

@@ -41,7 +41,9 @@ def test_the_first_step_ages_what_was_stored_before_the_reboot(spawn, tmp_path, 
     machine = Machine(spawn, tmp_path, store)
     broker = machine.start()
     device = sleeper(broker, "command", **persistent(V5, 30 * DAY))
+    (silent := opened(broker, V5, "silent", **persistent(V5, 30 * DAY))[0]).subscribe("command", 1)
     old = store_all(broker, "old")
+    assert silent.expect_message(acknowledge=False).payload == f"old {MINUTES}".encode()
     broker.stop()
 
     machine.boot(unset)
@@ -61,6 +63,7 @@ def test_the_first_step_ages_what_was_stored_before_the_reboot(spawn, tmp_path, 
 
     assert not connack(broker, old, **persistent(V5)).resumed
     assert connack(broker, new, **persistent(V5)).resumed
+    assert resumed(broker, V5, "silent").expect_message().payload == f"old {10 * DAY}".encode()
     wire = resumed(broker, V5, device)
     first = wire.expect_message()
     assert first.payload == f"old {10 * DAY}".encode()

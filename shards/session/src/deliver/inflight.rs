@@ -2,8 +2,10 @@
 //! A session's in-flight window: messages that have a packet id, their acknowledgements, and their redelivery on a new
 //! connection (sections 4.3, 4.4, 4.9).
 
+use std::sync::Arc;
+
 use corqtt_codec::packet_type::PUBREL;
-use corqtt_codec::{PacketId, QoS, ReasonCode, encode_ack};
+use corqtt_codec::{Message, PacketId, QoS, ReasonCode, encode_ack};
 
 use super::{Delivered, Extra, Grant, PublishFields, Unsent, remaining_secs};
 use crate::causes::DropReason;
@@ -392,14 +394,18 @@ impl Session {
         let expires_at_ms = message.as_ref().expires_at_ms;
         let mut expiry_secs = expires_at_ms.and_then(|at_ms| remaining_secs(at_ms, now));
         if expires_at_ms.is_some() && expiry_secs.is_none() {
-            if first && expires_at_ms != Some(corqtt_codec::EXPIRES_AT_ONCE) {
-                // [MQTT5-3.3.2-5] the message has a packet id, but was never sent, so it may still expire
-                self.finish(id);
+            // a message with an expiry interval of 0 was accepted as if it had been sent at once
+            let is_instant = first && expires_at_ms == Some(corqtt_codec::EXPIRES_AT_ONCE);
+            // [MQTT5-4.3.3-7] a QoS 2 delivery that has begun is completed
+            if !may_be_known && !is_instant {
+                // [MQTT5-3.3.2-5] A QoS 1 message expires even after it was sent, against [MQTT5-4.4.0-1]: its first
+                // PUBLISH may have gone into a dead link, and a late command does harm.
+                let receipt = flight.receipt;
+                self.withdraw_flight(id);
+                self.note_unreceived(seq, receipt);
                 drops.count(DropReason::Expired);
                 return Some(false);
             }
-            // [MQTT5-4.3.3-7] delivery had begun, so expiry no longer ends it; a message with an expiry interval of 0 was
-            // accepted as if it had been sent at once
             expiry_secs = Some(0);
         }
         (flight.step, flight.sent_ms) = (Step::Published, now.mono_ms as u32);
@@ -560,6 +566,17 @@ impl Session {
         // is written at once, so the PUBRELs keep the order of the PUBRECs
         encode_ack(PUBREL, id, answer, self.version, out.bytes_mut());
         Ok(())
+    }
+
+    /// Replaces each message in flight that has an expiry time by its `aged` copy.
+    pub fn age_flights(&mut self, aged: impl Fn(&Message) -> Message) {
+        for (_, flight) in self.outbound.iter_mut() {
+            if let Some(held) = &mut flight.message
+                && Held::as_ref(held).expires_at_ms.is_some()
+            {
+                *held = Held::shared(Arc::new(aged(&held.to_shared())));
+            }
+        }
     }
 
     /// Whether a QoS 2 message in flight still lacks its PUBREC. Many clients pass such a message on only at its PUBREL.

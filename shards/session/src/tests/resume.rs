@@ -272,6 +272,27 @@ fn a_close_in_the_middle_of_a_resume_loses_nothing() {
 }
 
 #[test]
+fn a_sent_qos_1_message_is_not_sent_again_once_it_has_expired() {
+    // [MQTT5-3.3.2-5]
+    let mut bench = Bench::persistent(Version::V311);
+    for (payload, lifetime_ms) in [(b"1", 1_000), (b"2", 1_001)] {
+        let mut expiring = message("t", payload, AtLeastOnce);
+        expiring.expires_at_ms = Some(bench.now.wall_ms + lifetime_ms);
+        bench.deliver_as(&expiring, plain(AtLeastOnce));
+    }
+    bench.sent();
+    bench.now.wall_ms += 1_000;
+    bench.reconnect(opening(Version::V311));
+    assert_eq!(bench.sent(), publish_v311(0x3a, 2, b'2'));
+    assert_eq!(bench.drops.of(DropReason::Expired), 1);
+    assert_eq!(
+        (bench.session.inflight_len(), bench.session.unacked),
+        (1, 1)
+    );
+    assert!(!bench.puback(1));
+}
+
+#[test]
 fn a_started_delivery_is_not_ended_by_its_expiry() {
     // [MQTT5-4.3.3-7]
     let mut bench = Bench::persistent(Version::V5);

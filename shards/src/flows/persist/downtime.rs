@@ -25,6 +25,7 @@ impl Shard {
             let ago_ms = entry.session.left_ago_ms(self.now);
             let left_at_ms = self.now.wall_ms.saturating_sub(ago_ms);
             if entry.connection == ConnectionSlot::NONE && left_at_ms <= downtime.before_ms {
+                entry.session.age_flights(|message| downtime.aged(message));
                 let will = entry.session.take_will();
                 entry
                     .session
