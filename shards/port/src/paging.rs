@@ -248,7 +248,7 @@ impl Default for PagingLimits {
     fn default() -> Self {
         Self {
             messages_max: 0,
-            bytes_max: 1 << 30,
+            bytes_max: 0,
             queued_bytes_max: 0,
             memory_bytes: 128 << 20,
             page_bytes_max: 1 << 20,

@@ -177,7 +177,7 @@ impl Default for Limits {
             retained_bytes_max: 0,
             memory_bytes_max: 0,
             stored_messages_max: 0,
-            stored_bytes_max: 1 << 30,
+            stored_bytes_max: 0,
             outputs: OutputLimits::default(),
             topic_levels_max: 128,
             will_row_bytes_max: 16 << 10,

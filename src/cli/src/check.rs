@@ -371,6 +371,23 @@ fn refusal_note(settings: &Settings, has_kafka: bool) -> Option<String> {
     })
 }
 
+/// Names the settings with which one abandoned session can fill the store before `queued-bytes` trims its queue.
+fn unbounded_queue_note(settings: &Settings) -> Option<String> {
+    let limits = &settings.limits;
+    let room = match (settings.storage.way, limits.queued_bytes) {
+        (StorageWay::Memory, _) => return None,
+        _ if settings.names("mqtt.limits.queue-bytes") => return None,
+        (_, Limit::None) => "the store",
+        (StorageWay::Redis, Limit::Derived) => "a Redis with less memory than memory-max",
+        (_, Limit::Derived) if limits.store_bytes.is_some() => "store-bytes",
+        _ => return None,
+    };
+    Some(format!(
+        "one offline client's queue can fill {room}, and publishers are then refused; set mqtt.limits.queued-bytes below that, or limit each \
+         queue with queue-bytes"
+    ))
+}
+
 fn add_remarks(
     text: &mut String,
     settings: &Settings,
@@ -395,7 +412,8 @@ fn add_remarks(
     let of_sockets = socket_notes(settings);
     let of_rules = auth.map(|auth| auth.notes(settings)).unwrap_or_default();
     let of_logins = auth.map(|auth| auth.login_notes(settings));
-    let of_store = memory_store_notes(settings, bridge.is_some());
+    let mut of_store = memory_store_notes(settings, bridge.is_some());
+    of_store.extend(unbounded_queue_note(settings));
     let of_outputs = refusal_note(settings, bridge.is_some());
     let notes: Vec<_> = notices
         .chain(&expiring)

@@ -243,8 +243,8 @@ pub(super) const ROWS: &[Row] = &[
         .sets(fields!(limits.connect_timeout)),
     key("mqtt.limits.queue-messages", COUNT, Usually("100000", "100000, and no limit for a stored session or an output"), "messages queued per session; 0 = no limit").reloads().compared(true)
         .sets(fields!(session.queue_messages_max, limits.stored_messages_max = |given| given.written_or(0), limits.outputs.queue_messages_max = |given| given.written_or(0))),
-    key("mqtt.limits.queue-bytes", SIZE, Usually("64MiB", "64MiB; 1GiB for a stored session, and its share of queued-bytes for a stored output"), "bytes queued per session; 0 = no limit").reloads().compared(true)
-        .sets(fields!(session.queue_bytes_max, limits.stored_bytes_max = |given| given.written_or(1 << 30), limits.outputs.queue_bytes_max = Given::written)),
+    key("mqtt.limits.queue-bytes", SIZE, Usually("64MiB", "64MiB; a stored queue is bounded only by queued-bytes"), "bytes queued per session; 0 = no limit").reloads().compared(true)
+        .sets(fields!(session.queue_bytes_max, limits.stored_bytes_max = |given| given.written_or(0), limits.outputs.queue_bytes_max = Given::written)),
     key("mqtt.limits.queued-bytes", SIZE, Derived("up to half of the disk space that the broker can use, divided by cluster.replicas; with redis, memory-max; it can rise later"),
         "bytes in the queues of all stored sessions of a node; outputs divide half of it, and at it queue-full applies to the longest other queues; 0 = no limit"),
     key("mqtt.limits.queue-full", Kind::Choice(QueueFull::CHOICES), Usually("drop-oldest", "drop-oldest, and reject for an output"),

@@ -1061,7 +1061,7 @@ fn stored_queues_have_their_own_defaults_unless_a_limit_is_named() {
             settings.limits.queued_bytes,
         )
     };
-    assert_eq!(limits_with(""), (0, 1 << 30, Limit::Derived));
+    assert_eq!(limits_with(""), (0, 0, Limit::Derived));
     assert_eq!(
         limits_with("queue-messages: 100000, queue-bytes: 64MiB, queued-bytes: 2GiB"),
         (100_000, 64 << 20, Limit::Max(2 << 30))

@@ -7,6 +7,7 @@ import socket
 import pytest
 
 from harness import V5, V311, Deadline, unique
+from harness.command_line import check
 from harness.servers.redis import store_flags
 from harness.transport import LOOPBACK
 from harness.wire import disconnect, opened, persistent, publish
@@ -126,3 +127,21 @@ def test_what_a_full_store_refuses_reaches_no_subscriber(spawn, tmp_path, silent
             assert publisher.publish("t/retained", b"refused", qos=qos, retain=True).reason == 0x97
             assert publisher.publish("t/live", b"passes", qos=qos).reason == 0
             assert live.expect_message().payload == b"passes"
+
+
+@pytest.mark.parametrize(
+    ("limits", "way", "room"),
+    [
+        ("", "fjall", None),
+        ("queued-bytes: 0", "fjall", "the store"),
+        ("queued-bytes: 0, queue-bytes: 1GiB", "fjall", None),
+        ("store-bytes: 2GiB", "redb", "store-bytes"),
+        ("store-bytes: 2GiB, queued-bytes: 1GiB", "redb", None),
+        ("", "redis", "a Redis"),
+    ],
+)
+def test_check_names_the_settings_with_which_one_queue_can_fill_the_store(tmp_path, limits, way, room):
+    (tmp_path / "corqtt.yml").write_text(f"mqtt: {{limits: {{{limits}}}}}")
+    status, report = check(tmp_path, "--conf=corqtt.yml", f"--storage-way={way}")
+    assert status == 0, report
+    assert (f"queue can fill {room or ''}" in report) == bool(room), report

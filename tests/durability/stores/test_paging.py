@@ -121,6 +121,17 @@ def test_new_messages_stay_behind_a_queue_that_drains(store, qos):
     await_pages(broker)
 
 
+@pytest.mark.full
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("store", ["fjall"], indirect=True)
+def test_one_queue_may_take_all_of_queued_bytes(store):
+    broker, numbers = store.start({"queued-bytes": "2GiB"}, env=None), range(1100)
+    consumer = Consumer().begin(broker, "t").leave()
+    Producer(broker).fill("t", numbers, sizes=[MIB])
+    assert dropped(broker) == 0
+    assert consumer.resume(broker).drain(broker) == list(numbers)
+
+
 @stores("fjall")
 def test_a_backlog_larger_than_memory_max_is_whole(store):
     limits, size, numbers = {"memory-max": "64MiB", "queued-bytes": 0}, 64 << 10, range(1300)
