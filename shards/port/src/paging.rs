@@ -285,6 +285,8 @@ pub struct QueueUsage {
     /// What the queues of outputs have of the queued bytes, and the sum of their shares.
     output_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
+    /// Clients may use the shares that outputs leave free, because trimming can take that room back.
+    lends_shares: AtomicBool,
     longest_bytes: Box<[AtomicU64]>,
     is_unwritable: AtomicBool,
 }
@@ -299,6 +301,7 @@ impl QueueUsage {
             unwritten_bytes: AtomicU64::new(0),
             output_bytes: AtomicU64::new(0),
             reserved_bytes: AtomicU64::new(0),
+            lends_shares: AtomicBool::new(false),
             longest_bytes: (0..shards).map(|_| AtomicU64::new(UNKNOWN)).collect(),
             is_unwritable: AtomicBool::new(false),
         }
@@ -334,12 +337,20 @@ impl QueueUsage {
         self.reserved_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// The bytes of all queues, if each output had just its share. The room of clients thus does not depend on what waits for
-    /// outputs.
+    pub fn set_lends_shares(&self, lends_shares: bool) {
+        self.lends_shares.store(lends_shares, Ordering::Relaxed);
+    }
+
+    /// What queues of so many `bytes` count against `queued-bytes`. Outputs never count with more than their shares, and with
+    /// less only while those are lent.
     #[must_use]
     pub fn with_outputs_reserved(&self, bytes: u64) -> u64 {
-        let of_clients = bytes.saturating_sub(self.output_bytes.load(Ordering::Relaxed));
-        of_clients + self.reserved_bytes.load(Ordering::Relaxed)
+        let of_outputs = self.output_bytes.load(Ordering::Relaxed);
+        let reserved = self.reserved_bytes.load(Ordering::Relaxed);
+        match self.lends_shares.load(Ordering::Relaxed) {
+            true => bytes.saturating_sub(of_outputs.saturating_sub(reserved)),
+            false => bytes.saturating_sub(of_outputs) + reserved,
+        }
     }
 
     /// The bytes above `limit` that no shard is trimming yet.

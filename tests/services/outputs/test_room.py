@@ -10,7 +10,7 @@ from harness.backup import operator
 from harness.outputs.cases import LITTLE_ROOM, QUEUED_BYTES, each
 from harness.outputs.kinds import FILTER, ROOT, Reader, key_in
 from harness.outputs.site import SIZE
-from harness.sessions import admitted, resumed, sleeper
+from harness.sessions import admitted, leave, resumed, sleeper
 from harness.tenants import QUOTA_EXCEEDED, put
 from harness.wire import publish
 
@@ -108,6 +108,43 @@ def test_outputs_and_clients_take_no_room_from_each_other(new_site, new_output, 
         each_output.open(site)
     output.verify(site)
     assert other.await_keys(for_other) == for_other
+
+
+@each(("webhook",), in_ci="webhook")
+def test_a_client_uses_an_idle_output_s_share_until_the_output_needs_it(new_site, output, size):
+    site, count = new_site(size, output, blocks=LITTLE_ROOM), SHARE * 8 // 5
+    name = sleeper(site.nodes[0], "device/#")
+
+    def received_of(sent):
+        client = resumed(site.nodes[0], V5, name)
+        keys = [key_in(client.expect_message().payload.decode())]
+        while keys[-1] != sent[-1]:
+            keys.append(key_in(client.expect_message().payload.decode()))
+        leave(client)
+        return keys
+
+    sent = site.publish(count, name="sender", root="device")
+    assert received_of(sent) == sent
+
+    sent = site.publish(count, name="sender", root="device")
+    site.fill()
+    assert len(site.acknowledged) > SHARE * 0.8
+    site.until(lambda: site.nodes[0].metric("corqtt_store_queued_bytes") <= QUEUED_BYTES * 1.05, "the client's queue has yielded")
+    kept = received_of(sent)
+    assert kept == sent[-len(kept) :]
+    assert SHARE * 0.8 < len(kept) < SHARE * 1.1
+    output.open(site)
+    output.verify(site)
+
+
+@each(("webhook",), sizes=[1])
+def test_clients_that_cannot_be_trimmed_leave_an_idle_output_its_share(new_site, output, size):
+    site = new_site(size, output, blocks={"mqtt": {"limits": {"queued-bytes": QUEUED_BYTES, "queue-full": "reject"}}})
+    sleeper(site.nodes[0], "device/#")
+    site.fill(name="sender", root="device")
+    assert site.nodes[0].metric("corqtt_store_queued_bytes") < QUEUED_BYTES * 0.55
+    site.fill()
+    assert len(site.acknowledged) > SHARE * 0.8
 
 
 @each(("sink", "webhook", "kafka"))

@@ -2,7 +2,7 @@
 //! Keeps the node's table of outputs true for this shard's sessions, and gives those sessions their limits.
 
 use corqtt_codec::{MessageRef, TopicFilter, namespace};
-use corqtt_session::SessionKind;
+use corqtt_session::{QueueFull, SessionKind};
 
 use crate::outputs::gates::Gates;
 use crate::outputs::{Level, OutputKind, Room, Terms};
@@ -22,6 +22,9 @@ impl Shard {
     pub(crate) fn tend_outputs(&mut self) {
         self.configure_declared_groups();
         let pager = self.persistence.pager();
+        if let Some(usage) = pager.usage() {
+            usage.set_lends_shares(self.limits.session().queue_full == QueueFull::DropOldest);
+        }
         let stored_bytes = pager.usage().map_or(0, |usage| usage.limit(pager.limits()));
         let limits = &self.config.mqtt.limits;
         let room = Room {
