@@ -81,10 +81,10 @@ class Migration:
             yield
 
     @contextlib.contextmanager
-    def corqtt(self, network=()):
+    def corqtt(self, network=(), cwd=None):
         command = [*network, os.path.abspath(binary()), f"--conf={self.out}/corqtt.yml", "--shards=1"]
         log_file = self.settings.get("log", {}).get("filename")
-        with tempfile.TemporaryDirectory() as elsewhere, self._serving(command, elsewhere, "server started", log_file):
+        with tempfile.TemporaryDirectory() as elsewhere, self._serving(command, cwd or elsewhere, "server started", log_file):
             yield
 
     @contextlib.contextmanager

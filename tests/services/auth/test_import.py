@@ -29,7 +29,6 @@ def test_limits_and_the_log(migration):
         "retain-available": False,
     }
     assert migration.settings == {
-        "storage-way": "memory",
         "log": {"level": "warn"},
         "auth": {"way": "anonymous"},
         "mqtt": {
@@ -203,3 +202,8 @@ def test_usage(tmp_path):
         assert done.returncode == 0 and "corqtt import mosquitto FILE --out=DIR" in done.stdout
     for words in ("", "mosquitto a.conf", "mosquitto a.conf --out=", "emqx a.conf --out=out"):
         assert corqtt("import", *words.split(), cwd=tmp_path).returncode == 2
+
+
+def test_a_written_persistence_false_gets_the_memory_store_and_a_note(migration):
+    assert ":1: persistence: with storage-way: memory, a restart loses" in migration.run("persistence false\n")
+    assert migration.settings["storage-way"] == "memory"

@@ -120,6 +120,16 @@ def test_the_usual_container_file(migration):
     assert migration.agreed(after_restart) == b"kept"
 
 
+def test_a_file_without_persistence_gets_the_default_store(migration):
+    (port,) = free_ports(1)
+    assert "outlast a restart" in migration.run(f"listener {port} {LOOPBACK}\npassword_file passwd\n")
+    with migration.corqtt(cwd=migration.directory), client(port) as wire:
+        wire.publish("state", b"kept", qos=1, retain=True)
+    with migration.corqtt(cwd=migration.directory), client(port) as wire:
+        wire.subscribe("state")
+        assert wire.expect_message().payload == b"kept"
+
+
 def test_tls_and_a_bridge(migration, tmp_path):
     tcp, tls, hub_tcp, hub_tls = free_ports(4)
     password = 'two "words" # $HOME'

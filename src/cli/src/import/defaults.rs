@@ -12,6 +12,7 @@ pub(super) const INFLIGHT_MESSAGES: i64 = 20;
 #[rustfmt::skip]
 const ROWS: &[(&str, &str)] = &[
     ("max_packet_size message_size_limit", "a packet above 16 MiB disconnects its client; set maximum-packet-size to change that"),
+    ("persistence", "sessions and messages outlast a restart, in storage-path or in data/ of the working directory; storage-way: memory keeps nothing"),
     ("max_queued_messages max_queued_bytes", "a queue holds more than 1,000 messages"),
     ("", "a full queue drops its oldest messages instead of new ones, and a bridge's refuses publishers; see queue-full"),
     ("max_inflight_messages", "a client may have 8,192 messages in flight instead of 20; set maximum-inflight for very slow ones"),

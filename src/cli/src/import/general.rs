@@ -16,10 +16,14 @@ pub(super) fn persistence(
 ) -> anyhow::Result<()> {
     let location = section.path("persistence_location")?;
     let file = section.text("persistence_file")?.map(PathBuf::from);
-    let Some(persistence) = section.enabled("persistence")? else {
+    let persistence = section.last("persistence");
+    if let Some(written) = &persistence
+        && !written.switch()?
+    {
+        report.note(written, "with storage-way: memory, a restart loses all sessions and messages; remove that key to keep them");
         settings.set("storage-way", "memory");
         return Ok(());
-    };
+    }
     let of_file = file
         .as_deref()
         .and_then(Path::parent)
@@ -32,8 +36,10 @@ pub(super) fn persistence(
         || "data/ of the working directory".into(),
         Path::to_string_lossy,
     );
-    report.note(&persistence, format!("mosquitto's sessions and retained messages are not imported; the new store is in {place}"));
-    settings.set("storage-way", "fjall");
+    if let Some(persistence) = &persistence {
+        report.note(persistence, format!("mosquitto's sessions and retained messages are not imported; the new store is in {place}"));
+        settings.set("storage-way", "fjall");
+    }
     settings.set_some("storage-path", path);
     Ok(())
 }
