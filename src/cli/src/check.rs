@@ -102,6 +102,7 @@ pub(super) fn read_files(
             .err()
     }));
     errors.extend(start_errors(settings));
+    errors.extend(corqtt_store::check_engine(settings).err());
     errors.extend(events::Config::read(&settings.events).err());
     let roster_file = settings.roster_file.as_deref();
     errors.extend(roster_file.and_then(|path| corqtt_node::cluster::roster::read(path).err()));

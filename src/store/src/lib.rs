@@ -43,6 +43,7 @@ pub mod offline;
 mod orphan;
 #[cfg(feature = "full")]
 mod orphan_queues;
+mod other_engine;
 mod owner;
 mod paging;
 mod peers;
@@ -93,6 +94,7 @@ use engine::{EachRow, Engine, EngineError, Salvaged, Table, has_rows, note_damag
 use index::{StoreIndex, WriteBatch};
 use lock::{HEARTBEAT_INTERVAL, Lock, PreviousRun};
 pub use metrics::StoreMetrics;
+pub use other_engine::check_engine;
 use reserve::Reserve;
 use restore::{IdleStore, RestoreCounts};
 use restore_queues::LeftQueue;
@@ -429,13 +431,7 @@ fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
     for name in name(way).into_iter().chain([lock::FILE, REPLICAS]) {
         owner::check(path, &path.join(name))?;
     }
-    let lock = Lock::take(path)?;
-    for other in [StorageWay::Redb, StorageWay::Fjall] {
-        if other != way && exists(other, path) && !exists(way, path) {
-            log::warn!(path:% = path.display(), way:% = way, other:% = other; "a new store begins beside one of another storage-way, which is not read; move the data with corqtt store dump and load");
-        }
-    }
-    Ok(lock)
+    Lock::take(path)
 }
 
 /// An open store that has not been restored to the shards yet.
@@ -502,6 +498,7 @@ pub fn open<'a>(
     bytes_max: u64,
 ) -> anyhow::Result<Option<Opened>> {
     let location = location.into();
+    location.node.map_or(Ok(()), check_engine)?;
     let is_of_cluster = location.node.is_some_and(|node| node.cluster.is_some());
     open_as(location, bytes_max, is_of_cluster).or_else(|error| {
         let failure = read_only::failure_of(&location).ok_or(error)?;
