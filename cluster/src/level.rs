@@ -21,6 +21,8 @@ impl ProtocolLevel {
     pub const SUPPORTED: Self = Self(11);
     /// The level of the previous release. A node refuses peers below it, and raises a stored level to it before it serves.
     pub const MINIMUM: Self = Self(10);
+    /// Delay queues of format 2 move between the nodes.
+    pub(crate) const UNIX_DELAYS: Self = Self(11);
     /// The nodes share the roles and common rules of their users files.
     pub const SHARED_ROLES: Self = Self(11);
     /// A user's record may have an old password.

@@ -30,6 +30,12 @@ impl Member {
             self.replica.held_wills().enable();
             self.replica.allow_group_backlogs();
         }
+        if !self.replica.has_unix_delays()
+            && let Some(proposer) = self.proposer.get()
+            && proposer.protocol_level() >= ProtocolLevel::UNIX_DELAYS
+        {
+            self.replica.allow_unix_delays();
+        }
     }
 
     /// Called whenever the lease is extended. The first call spawns [`Self::open`].

@@ -36,6 +36,7 @@ pub struct ReplicaState {
     superseded_wills: SupersededWills,
     held_wills: HeldWills,
     has_group_backlogs: AtomicBool,
+    has_unix_delays: AtomicBool,
 }
 
 /// A [`StreamSet`] that threads share. Its streams change independently, so its two words need not be read at one instant.
@@ -240,6 +241,16 @@ impl ReplicaState {
 
     pub fn allow_group_backlogs(&self) {
         self.has_group_backlogs.store(true, Ordering::Release);
+    }
+
+    /// Whether all members can take over a delay queue whose messages wait for a Unix time.
+    #[must_use]
+    pub fn has_unix_delays(&self) -> bool {
+        self.has_unix_delays.load(Ordering::Acquire)
+    }
+
+    pub fn allow_unix_delays(&self) {
+        self.has_unix_delays.store(true, Ordering::Release);
     }
 
     /// The digests of all shards' retained messages; `None` outside a cluster.

@@ -7,6 +7,8 @@ use crate::Session;
 
 /// Every release keeps clients from ids that begin like this.
 const RESERVED: &str = "$bridge:";
+/// Format 2 of a delay queue, whose messages wait for a Unix time.
+const UNIX_DELAY: &str = "$bridge:$delay-2-";
 
 /// What a session is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +50,9 @@ impl SessionKind {
     #[must_use]
     pub fn split(client_id: &str) -> (Self, &str) {
         let (_, written) = namespace::split_id(client_id);
+        if let Some(name) = written.strip_prefix(UNIX_DELAY) {
+            return (Self::Delay, name);
+        }
         // a bridge's prefix begins the others', and no bridge has a name with `$`
         [
             Self::Sink,
@@ -66,6 +71,12 @@ impl SessionKind {
     #[must_use]
     pub fn id(self, name: &str) -> String {
         [self.prefix(), name].concat()
+    }
+
+    /// As [`Self::id`], for a delay queue whose messages wait for a Unix time.
+    #[must_use]
+    pub fn unix_delay_id(name: &str) -> String {
+        [UNIX_DELAY, name].concat()
     }
 
     /// The other kinds are the broker's own, and in no count of clients.
@@ -165,5 +176,7 @@ mod tests {
             );
             assert_eq!(id.starts_with(RESERVED), kind != Client);
         }
+        let id = SessionKind::unix_delay_id("a");
+        assert_eq!(SessionKind::split(&id), (Delay, "a"));
     }
 }

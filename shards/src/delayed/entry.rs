@@ -1,16 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A delayed message as its queue has it. The id of the queue has the version of this format.
 //!
-//! The topic and the properties are the message's own. The payload begins with a header. The expiry time lies a century after
-//! the due time, so that hand-overs, backups and reboots convert that between calendars as they do for any message.
+//! The topic and the properties are the message's own. The payload begins with a header.
+//!
+//! * In format 1, the expiry time lies a century after the due time, so that hand-overs, backups and reboots convert that between
+//!   calendars as they do for any message.
+//! * Format 2 is for a Unix time, which must not be converted. It has no expiry time, and the due time follows the header.
 
 use std::fmt;
 use std::str::FromStr;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS};
+use corqtt_port::kernel::wall_ms;
 use serde::{Deserialize, Serialize};
 
-use super::schedule::Schedule;
+use super::schedule::{Clock, Schedule};
 
 const CENTURY_MS: u64 = 36_500 * 24 * 3600 * 1000;
 const RANDOM_DIGITS: usize = 8;
@@ -41,11 +45,31 @@ impl FromStr for DelayedId {
     }
 }
 
-/// The order in which a shard's delayed messages leave their queues.
+/// The order in which a shard's delayed messages of one clock leave their queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Turn {
+    pub(crate) clock: Clock,
     pub(crate) leaves_ms: u64,
     id: DelayedId,
+}
+
+impl Turn {
+    /// No turn of that clock is earlier.
+    pub(crate) fn earliest(clock: Clock) -> Self {
+        Self {
+            clock,
+            ..Self::default()
+        }
+    }
+
+    /// The time until this turn, when the calendar is at `calendar_ms`. Negative if the turn is overdue.
+    pub(crate) fn wait_ms(self, calendar_ms: u64) -> i64 {
+        let now_ms = match self.clock {
+            Clock::Calendar => calendar_ms,
+            Clock::Unix => wall_ms(),
+        };
+        self.leaves_ms.wrapping_sub(now_ms).cast_signed()
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,10 +105,15 @@ impl<'a> Entry<'a> {
     pub fn read(stored: MessageRef<'a>) -> Option<Self> {
         let (header, payload) =
             postcard::take_from_bytes::<Header<'a>>(stored.payload.bytes).ok()?;
+        let (clock, (due_ms, payload)) = match stored.expires_at_ms {
+            Some(at_ms) => (Clock::Calendar, (at_ms.saturating_sub(CENTURY_MS), payload)),
+            None => (Clock::Unix, postcard::take_from_bytes::<u64>(payload).ok()?),
+        };
         Some(Self {
             id: header.id,
             schedule: Schedule {
-                due_ms: stored.expires_at_ms?.saturating_sub(CENTURY_MS),
+                clock,
+                due_ms,
                 ticks: header.ticks,
             },
             client_id: header.client_id,
@@ -117,7 +146,11 @@ impl<'a> Entry<'a> {
             username: self.username,
             is_user_proved: self.is_user_proved,
         };
-        let mut bytes = postcard::to_vec(&header).expect("a plain value");
+        let bytes = match self.schedule.clock {
+            Clock::Calendar => postcard::to_vec(&header),
+            Clock::Unix => postcard::to_vec(&(header, self.schedule.due_ms)),
+        };
+        let mut bytes = bytes.expect("a plain value");
         bytes.extend_from_slice(self.message.payload.bytes);
         bytes
     }
@@ -127,7 +160,10 @@ impl<'a> Entry<'a> {
         MessageRef {
             qos: QoS::AtLeastOnce,
             retain: false,
-            expires_at_ms: Some(self.schedule.due_ms + CENTURY_MS),
+            expires_at_ms: match self.schedule.clock {
+                Clock::Calendar => Some(self.schedule.due_ms + CENTURY_MS),
+                Clock::Unix => None,
+            },
             payload: Payload::borrowed(encoded),
             ..self.message
         }
@@ -135,6 +171,7 @@ impl<'a> Entry<'a> {
 
     pub(crate) fn turn(&self, level: u8) -> Turn {
         Turn {
+            clock: self.schedule.clock,
             leaves_ms: self.schedule.leaves_ms(level),
             id: self.id,
         }
@@ -154,6 +191,17 @@ mod tests {
 
     #[test]
     fn format_1_is_read_and_written() {
+        let encoded = b"\xac\x02\x2a\x18\x02\x01\x01\x3c\x01c\x03ann\x01on";
+        assert_format(Clock::Calendar, encoded);
+    }
+
+    #[test]
+    fn format_2_is_read_and_written() {
+        let encoded = b"\xac\x02\x2a\x18\x02\x01\x01\x3c\x01c\x03ann\x01\x88\x27on";
+        assert_format(Clock::Unix, encoded);
+    }
+
+    fn assert_format(clock: Clock, encoded: &[u8]) {
         let message = Message {
             retain: true,
             payload: b"on".as_slice().into(),
@@ -162,6 +210,7 @@ mod tests {
         let entry = Entry {
             id: "12c0000002a".parse().expect("an id"),
             schedule: Schedule {
+                clock,
                 due_ms: 5000,
                 ticks: 24,
             },
@@ -171,7 +220,6 @@ mod tests {
             expiry_secs: Some(60),
             message: message.as_ref(),
         };
-        let encoded = b"\xac\x02\x2a\x18\x02\x01\x01\x3c\x01c\x03ann\x01on";
         assert_eq!(entry.encode(), encoded);
         let read = Entry::read(entry.stored(encoded)).expect("an entry");
         assert_eq!(read.id.to_string(), "12c0000002a");

@@ -4,7 +4,7 @@
 mod delay;
 pub(crate) mod entry;
 pub(crate) mod queues;
-mod schedule;
+pub(crate) mod schedule;
 pub(crate) mod usage;
 mod withdrawals;
 

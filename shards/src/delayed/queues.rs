@@ -12,19 +12,26 @@ use corqtt_port::ConnectionKey;
 use corqtt_session::{Now, SessionKind};
 
 use super::entry::Turn;
+use super::schedule::Clock;
 use super::usage::Size;
 use crate::slot::SessionSlot;
 use crate::waiter::Waiter;
 
 /// An empty queue ends when it has taken nothing for this long. The next one costs a cluster a claim.
 const IDLE_MS: u64 = 60_000;
+/// A shard that waits for a Unix time looks at the machine's clock at least this often, since that may be set.
+const UNIX_WAIT_MS_MAX: i64 = 1000;
 
 /// The namespace of a queue's messages, which is empty outside the tenants, and its level.
 pub(crate) type Place = (CompactString, u8);
 
 /// The id of a new queue: its level, a stamp and a random number.
-pub(crate) fn queue_id((own, level): &Place, stamp: u64, random: u32) -> String {
-    let id = SessionKind::Delay.id(&format!("{level}-{stamp:016x}{random:08x}"));
+pub(crate) fn queue_id((own, level): &Place, clock: Clock, stamp: u64, random: u32) -> String {
+    let name = format!("{level}-{stamp:016x}{random:08x}");
+    let id = match clock {
+        Clock::Calendar => SessionKind::Delay.id(&name),
+        Clock::Unix => SessionKind::unix_delay_id(&name),
+    };
     match own.is_empty() {
         true => id,
         false => namespace::qualify_id(own, &id),
@@ -45,6 +52,7 @@ struct Queue {
     place: Place,
     /// No message has an earlier turn. `None` while the queue is empty or moving.
     first: Option<Turn>,
+    /// In an open queue, it has the clock of all messages.
     last: Turn,
     size: Size,
     /// When it last took a message (monotonic ms); `None` if it takes no more.
@@ -101,10 +109,16 @@ impl DelayQueues {
         size
     }
 
-    /// Lets a new queue take messages.
-    pub(crate) fn open(&mut self, session: SessionSlot, needs_claim: bool, now_ms: u64) {
+    /// Lets a new queue take the messages of one clock.
+    pub(crate) fn open(
+        &mut self,
+        session: SessionSlot,
+        clock: Clock,
+        needs_claim: bool,
+        now_ms: u64,
+    ) {
         if let Some(queue) = self.all.get_mut(&session) {
-            queue.used_ms = Some(now_ms);
+            (queue.last, queue.used_ms) = (Turn::earliest(clock), Some(now_ms));
             let open = self.open.entry(queue.place.clone());
             open.or_default().push(session);
             self.unclaimed.extend(needs_claim.then_some(session));
@@ -126,7 +140,7 @@ impl DelayQueues {
     /// The open queue that a message with this turn fits most closely, which leaves the others for earlier turns.
     pub(crate) fn fitting(&self, place: &Place, turn: Turn) -> Option<SessionSlot> {
         let open = self.open.get(place)?.iter().copied();
-        open.filter(|session| self.all[session].last <= turn)
+        open.filter(|session| (Turn::earliest(turn.clock)..=turn).contains(&self.all[session].last))
             .max_by_key(|session| (self.is_claimed(*session), self.all[session].last))
     }
 
@@ -152,7 +166,7 @@ impl DelayQueues {
             self.turns.extend(first.map(|turn| (turn, session)));
         }
         if size.count == 0 {
-            queue.last = Turn::default();
+            queue.last = Turn::earliest(queue.last.clock);
         }
         std::mem::replace(&mut queue.size, size)
     }
@@ -181,10 +195,24 @@ impl DelayQueues {
 
 /// Taking turns.
 impl DelayQueues {
+    /// The next turn of each clock, and its queue.
+    fn next_turns(&self) -> impl Iterator<Item = (Turn, SessionSlot)> {
+        [Clock::Calendar, Clock::Unix]
+            .into_iter()
+            .filter_map(|clock| {
+                let from = (Turn::earliest(clock), SessionSlot::new(0));
+                let next = self.turns.range(from..).next().copied();
+                next.filter(|(turn, _)| turn.clock == clock)
+            })
+    }
+
     /// The queue with the next turn, if that has come by the calendar time `wall_ms`.
     pub(crate) fn due(&self, wall_ms: u64) -> Option<(Turn, SessionSlot)> {
-        let next = self.turns.first().copied();
-        next.filter(|(turn, _)| turn.leaves_ms <= wall_ms)
+        let waits = self
+            .next_turns()
+            .map(|next| (next.0.wait_ms(wall_ms), next));
+        let (wait_ms, next) = waits.min()?;
+        (wait_ms <= 0).then_some(next)
     }
 
     pub(crate) const fn retry_at(&mut self, mono_ms: u64) {
@@ -194,8 +222,14 @@ impl DelayQueues {
     /// When the shard has to wake up (monotonic ms).
     #[inline]
     pub(crate) fn deadline_ms(&self, now: Now) -> Option<u64> {
-        let (turn, _) = self.turns.first()?;
-        let at_ms = now.mono_ms + turn.leaves_ms.saturating_sub(now.wall_ms);
+        if self.turns.is_empty() {
+            return None;
+        }
+        let waits = self.next_turns().map(|(turn, _)| match turn.clock {
+            Clock::Calendar => turn.wait_ms(now.wall_ms),
+            Clock::Unix => turn.wait_ms(now.wall_ms).min(UNIX_WAIT_MS_MAX),
+        });
+        let at_ms = now.mono_ms + waits.min()?.max(0).cast_unsigned();
         Some(at_ms.max(self.retry_ms))
     }
 }

@@ -11,9 +11,20 @@ const TICK_MS: u64 = 125;
 /// Clocks are read in whole milliseconds, also when a queue moves to another calendar. That must not make a message early.
 const MARGIN_MS: u64 = 10;
 
+/// The clock by which a message is due.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Clock {
+    /// The broker's calendar, which nobody can set.
+    #[default]
+    Calendar,
+    /// The machine's clock.
+    Unix,
+}
+
 /// When a message is due, and how long it waits for that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
+    pub(crate) clock: Clock,
     pub due_ms: u64,
     /// The whole delay; at least 1.
     pub(super) ticks: u32,
@@ -31,8 +42,17 @@ impl Schedule {
         };
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX).max(1);
         Self {
+            clock: Clock::Calendar,
             due_ms: (tick_after(0) + u64::from(ticks)) * TICK_MS,
             ticks,
+        }
+    }
+
+    /// As [`Self::new`], but by the machine's clock, so that a correction of that clock leaves the due time as it is.
+    pub(crate) fn by_unix_time(delay: Delay, unix_ms: u64) -> Self {
+        Self {
+            clock: Clock::Unix,
+            ..Self::new(delay, unix_ms, unix_ms)
         }
     }
 

@@ -13,9 +13,28 @@ DAY, MINUTES = 86_400, 600
 STEP = "the clock was set after a reboot"
 
 
-class Machine:
+class Clock:
+    """The wall clock of the processes that have `environment`."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.environment = {
+            "LD_PRELOAD": FAKETIME,
+            "FAKETIME_TIMESTAMP_FILE": f"{folder}/clock",
+            "FAKETIME_CACHE_DURATION": "1",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "NO_FAKE_STAT": "1",
+        }
+
+    def set_clock(self, seconds):
+        (self.folder / "new").write_text(f"{seconds:+}")
+        (self.folder / "new").replace(self.folder / "clock")
+
+
+class Machine(Clock):
     def __init__(self, spawn, folder, store):
-        self.spawn, self.folder, self.store = spawn, folder, store
+        super().__init__(folder)
+        self.spawn, self.store = spawn, store
         self.operator = Operator(folder)
         self.boot(0)
 
@@ -23,13 +42,8 @@ class Machine:
         (self.folder / "boot_id").write_text(f"{uuid.uuid4()}\n")
         self.set_clock(seconds)
 
-    def set_clock(self, seconds):
-        (self.folder / "new").write_text(f"{seconds:+}")
-        (self.folder / "new").replace(self.folder / "clock")
-
     def start(self):
-        faked = [f"LD_PRELOAD={FAKETIME}", f"FAKETIME_TIMESTAMP_FILE={self.folder}/clock", "FAKETIME_CACHE_DURATION=1"]
-        faked += ["FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
+        faked = [f"{name}={value}" for name, value in self.environment.items()]
         mount = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec env "$@"'
         prefix = ["unshare", "--mount", "sh", "-c", mount, self.folder / "boot_id", *faked]
         conf = yaml.safe_dump(self.operator.settings)

@@ -17,8 +17,9 @@ from harness.tenants import door, listeners, put
 from harness.wire import opened, persistent, properties
 
 ARCHIVE = "delayed.tar.xz"
-# Written when the format was new, before any release had it.
+# Each was written when its format was new, before any release had it.
 FORMAT_1 = Path(__file__).with_name("delayed-format-1.tar.xz")
+FORMAT_2 = Path(__file__).with_name("delayed-format-2.tar.xz")
 FOREVER = persistent(V5, 2**32 - 1)
 TENANTS = (None, "acme")
 PROPERTIES = {"message_expiry": 600, "content_type": "text/plain"}
@@ -36,14 +37,15 @@ def running(folder: Path) -> Iterator[SpawnedBroker]:
         broker.kill()
 
 
-def write(folder: Path) -> None:
+def write(folder: Path, start: int = 0) -> None:
+    """With the present Unix time as `start`, the queues have format 2."""
     with running(folder) as broker:
         put(broker, "acme")
         (folder / SUBSCRIBERS).write_text(" ".join(sleeper(door(broker, tenant), "job", **FOREVER) for tenant in TENANTS))
         for tenant in TENANTS:
-            wire, _ = opened(door(broker, tenant), V5, "device")
-            assert wire.publish("$delayed/7/job", str(tenant).encode(), qos=2, block=properties(**PROPERTIES)).reason == 0
-        Api(broker).post("/api/v1/mqtt/message", {"topic_name": "$delayed/11/job", "payload": "api", "qos": 1})
+            (wire, _), topic = opened(door(broker, tenant), V5, "device"), f"$delayed/{start + 7}/job"
+            assert wire.publish(topic, str(tenant).encode(), qos=2, block=properties(**PROPERTIES)).reason == 0
+        Api(broker).post("/api/v1/mqtt/message", {"topic_name": f"$delayed/{start + 11}/job", "payload": "api", "qos": 1})
 
 
 def verify(folder: Path) -> None:

@@ -7,7 +7,7 @@ from harness.releases.archives import FIXTURES, releases_with, unpack
 from releases.compatibility import delayed
 
 ARCHIVES = [release / delayed.ARCHIVE for release in releases_with(delayed.ARCHIVE)]
-ARCHIVES.append(pytest.param(delayed.FORMAT_1, marks=pytest.mark.full))
+ARCHIVES += [pytest.param(archive, marks=pytest.mark.full) for archive in (delayed.FORMAT_1, delayed.FORMAT_2)]
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: str(archive.relative_to(FIXTURES)))

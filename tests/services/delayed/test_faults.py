@@ -9,11 +9,12 @@ import pytest
 
 from harness import LARGE_DEADLINE, V5
 from harness.client import World
-from harness.faults.clock import STEP, Machine
+from harness.faults.clock import STEP, Clock, Machine
 from harness.faults.disks import needs_root
 from harness.login import bearer
 from harness.servers.redis import store_flags
-from harness.sessions import await_adoption, payloads_so_far, resumed, sleeper
+from harness.sessions import admitted, await_adoption, payloads_so_far, resumed, sleeper
+from harness.site import Site
 from harness.traffic.delayed import DAY, PUBLISHED, ROUTE, WAITING, await_waiting, listed, schedule, seconds_of
 from harness.waiting import until
 from harness.wire import opened, persistent
@@ -130,3 +131,35 @@ def test_the_time_that_a_machine_was_off_counts_once_its_clock_is_set(spawn, tmp
     assert resumed(broker, V5, name).expect_message().payload == b"due"
     (row,) = bearer(broker, machine.operator.token).get(ROUTE)["items"]
     assert seconds_of(row) == pytest.approx(time.time() + 5 * DAY, abs=120)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_unix_time_holds_after_the_clock_is_corrected(tmp_path, size):
+    hour, clock = 3600, Clock(tmp_path)
+    clock.set_clock(hour)
+    with Site(tmp_path / "site", size, is_hasty=True, env=clock.environment, runtime="epoll") as site:
+        name = sleeper(site.nodes[-1], "job")
+        subscriber = resumed(site.nodes[-1], V5, name)
+        publisher, _ = admitted(site.nodes[0], V5, "publisher", clean=True, block=None)
+        schedule(publisher, [(int(time.time()) + hour + 5, "job", b"in an hour"), (6, "job", b"delay")])
+        clock.set_clock(-hour)
+        assert subscriber.expect_message().payload == b"delay"
+
+        due = int(time.time()) + 4
+        schedule(publisher, [(due, "job", b"soon"), (1, "job", b"marker")])
+        assert subscriber.expect_message().payload == b"marker"
+        clock.set_clock(0)
+        assert subscriber.expect_message().payload == b"soon"
+        assert time.time() >= due
+
+        if site.cluster:
+            site.cluster.await_copies(0, LARGE_DEADLINE)
+            site.nodes[0].kill()
+            await_adoption(site.cluster, 0)
+        else:
+            site.restart()
+        assert sum(node.metric(WAITING) for node in site.living) == 1
+        clock.set_clock(hour)
+        # a crash may repeat a QoS 1 message
+        subscriber = resumed(site.nodes[-1], V5, name)
+        assert b"in an hour" in (subscriber.expect_message().payload for _ in range(2))

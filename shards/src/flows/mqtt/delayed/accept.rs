@@ -36,7 +36,9 @@ struct Offer<'a> {
 struct Stored {
     queue: SessionSlot,
     id: DelayedId,
+    /// Calendar time.
     due_ms: u64,
+    due_unix_ms: u64,
 }
 
 /// Why a message is not stored.
@@ -178,13 +180,18 @@ impl Shard {
             .admit_order(&message, Source::Operator)
             .and_then(|_| self.store_delayed(&offer).map_err(|_| Refusal::DelayedFull));
         match stored {
-            Ok(Stored { queue, id, due_ms }) => {
+            Ok(Stored {
+                queue,
+                id,
+                due_unix_ms,
+                ..
+            }) => {
                 let waiter = Waiter::Operator(self.begin_order(to, None));
                 match self.delayed.is_claimed(queue) {
                     true => self.await_delayed(waiter),
                     false => self.delayed.hold_order(waiter),
                 }
-                Some((id, self.config.calendar.shown(due_ms)))
+                Some((id, due_unix_ms))
             }
             Err(refusal) => {
                 reply(to, Outcome::Refused(refusal));
@@ -205,12 +212,18 @@ impl Shard {
         // The turn may have begun before the publisher sent the message. A pause between these two reads makes it later.
         let unix_ms = wall_ms();
         let now_ms = self.config.calendar.now_ms();
+        let by_unix_time = matches!(offer.delay, Delay::UntilUnixSecs(_))
+            && (self.config.nodes == 0 || self.cluster.replica().has_unix_delays());
+        let schedule = match by_unix_time {
+            true => Schedule::by_unix_time(offer.delay, unix_ms),
+            false => Schedule::new(offer.delay, now_ms, unix_ms),
+        };
         let entry = Entry {
             id: DelayedId {
                 stamp: self.node.withdrawals().next_stamp(now_ms),
                 random: self.router.random() as u32,
             },
-            schedule: Schedule::new(offer.delay, now_ms, unix_ms),
+            schedule,
             client_id: offer.publisher.id,
             username: offer.publisher.username,
             is_user_proved: offer.is_user_proved,
@@ -236,10 +249,15 @@ impl Shard {
             return Err(NotStored::NoRoom);
         }
         self.append_delayed(queue, turn, outgoing);
+        let (due_ms, due_unix_ms) = match by_unix_time {
+            true => (now_ms + (schedule.due_ms - unix_ms), schedule.due_ms),
+            false => (schedule.due_ms, self.config.calendar.shown(schedule.due_ms)),
+        };
         Ok(Stored {
             queue,
             id: entry.id,
-            due_ms: entry.schedule.due_ms,
+            due_ms,
+            due_unix_ms,
         })
     }
 }

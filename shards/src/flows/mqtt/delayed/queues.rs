@@ -9,13 +9,14 @@ use corqtt_session::{Outgoing, PAGED_ENTRY_BYTES, Session};
 use crate::delayed::Entry;
 use crate::delayed::entry::Turn;
 use crate::delayed::queues::{Place, queue_id};
+use crate::delayed::schedule::Clock;
 use crate::delayed::usage::Size;
 use crate::flows::limits::backpressure::is_held;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The front of a queue is paged in this long before its first message leaves. The sweep looks once a second.
-const READ_AHEAD_MS: u64 = 3000;
+const READ_AHEAD_MS: i64 = 3000;
 /// How much of a queue stays in memory as it is filled.
 const WINDOW_BYTES: usize = 32 << 10;
 /// About what a stored message takes beyond its size.
@@ -40,14 +41,14 @@ impl Shard {
             }
             self.delayed.close(session);
         }
-        self.create_delay_queue(place)
+        self.create_delay_queue(place, turn.clock)
     }
 
     #[cold]
-    fn create_delay_queue(&mut self, place: &Place) -> SessionSlot {
+    fn create_delay_queue(&mut self, place: &Place, clock: Clock) -> SessionSlot {
         let stamp = self.node.outputs().next_stamp(self.now.wall_ms);
         let client_id = loop {
-            let id = queue_id(place, stamp, self.router.random() as u32);
+            let id = queue_id(place, clock, stamp, self.router.random() as u32);
             if self.shard_of(&id) == u64::from(self.me.0) {
                 break Arc::<str>::from(id);
             }
@@ -61,7 +62,7 @@ impl Shard {
         self.join_tenant(session, None);
         self.delayed.add(session, &client_id);
         self.delayed
-            .open(session, self.cluster.is_on(), self.now.mono_ms);
+            .open(session, clock, self.cluster.is_on(), self.now.mono_ms);
         if self.cluster.is_on() {
             self.declare_held(session);
             self.claim_without_client(&client_id);
@@ -172,7 +173,7 @@ impl Shard {
         let Some(&(_, level)) = self.delayed.place(session) else {
             return;
         };
-        let is_near = |turn: Turn| turn.leaves_ms <= self.now.wall_ms + READ_AHEAD_MS;
+        let is_near = |turn: Turn| turn.wait_ms(self.now.wall_ms) <= READ_AHEAD_MS;
         let is_first_near = self.delayed.first_turn(session).is_some_and(is_near);
         let state = &mut self.sessions[session].session;
         let is_served = is_first_near
