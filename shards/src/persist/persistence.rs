@@ -38,6 +38,9 @@ use crate::persist::will_watermarks::WillWatermarks;
 use crate::slot::SessionSlot;
 use crate::waiter::Waiter;
 
+/// What a retained message takes until its commit is done, in multiples of its size: the value that it replaces, its row, and
+/// the engine's buffers.
+pub(crate) const RETAINED_COPIES: usize = 4;
 /// A store makes so many more copies of a key than of a value, for its index.
 const KEY_COPIES: usize = 3;
 
@@ -211,8 +214,8 @@ impl Persistence {
 
     pub(crate) fn push_retained(&mut self, message: Arc<Message>, stamp: Stamp) {
         self.batch.count_retained(message.size());
-        let key_bytes = KEY_COPIES * message.topic.len();
-        self.pager.count_unwritten(None, message.size() + key_bytes);
+        let bytes = RETAINED_COPIES * message.size() + KEY_COPIES * message.topic.len();
+        self.pager.count_unwritten(None, bytes);
         self.push(Op::Retained { message, stamp });
     }
 

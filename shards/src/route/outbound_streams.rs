@@ -79,6 +79,14 @@ impl OutboundStreams {
         local.any(|to| self[to].is_full())
     }
 
+    /// What waits in the streams to this node's shards that have yet to handle a message to retain (bytes).
+    #[inline]
+    pub(crate) fn retaining_bytes(&self) -> u64 {
+        let local = (self.active & self.local).iter().map(|to| &self[to]);
+        let retaining = local.filter(|stream| stream.has_unconfirmed_retain());
+        retaining.map(|stream| stream.outstanding().bytes).sum()
+    }
+
     /// Sends all batches. Those with retained messages go first, so that a client that has seen a message and then
     /// subscribes does not get an older one.
     pub(crate) fn flush(&mut self) {

@@ -389,6 +389,16 @@ fn unbounded_queue_note(settings: &Settings) -> Option<String> {
     ))
 }
 
+/// Names a `memory-max` of which the store takes so much that small retained messages get less than three quarters.
+fn retained_memory_note(settings: &Settings) -> Option<String> {
+    const SMALL_BYTES: u64 = 1152 << 20;
+    let memory_max = corqtt_platform::memory::limit(settings.limits.memory_bytes);
+    let is_small = (1..SMALL_BYTES).contains(&memory_max);
+    (is_small && settings.storage.way != StorageWay::Memory).then(|| {
+        "retained messages leave a part of memory-max to the store; raise it if they take more than a third of it".to_owned()
+    })
+}
+
 fn add_remarks(
     text: &mut String,
     settings: &Settings,
@@ -415,6 +425,7 @@ fn add_remarks(
     let of_logins = auth.map(|auth| auth.login_notes(settings));
     let mut of_store = memory_store_notes(settings, bridge.is_some());
     of_store.extend(unbounded_queue_note(settings));
+    of_store.extend(retained_memory_note(settings));
     let of_outputs = refusal_note(settings, bridge.is_some());
     let notes: Vec<_> = notices
         .chain(&expiring)

@@ -24,6 +24,7 @@ use crate::mqtt::pending::{Held, Pending};
 use crate::net::connection::Stage;
 use crate::net::connections::Connections;
 use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
+use crate::persist::persistence::RETAINED_COPIES;
 use crate::route::stream::Volume;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
@@ -32,6 +33,9 @@ use crate::slot::ConnectionSlot;
 /// the outbox to have as much in flight as it may. Even with the reserve for light publishers and a 16 MiB message on top,
 /// the stream is not full, so QoS 0 is not dropped.
 const PEER_BYTES_MAX: u64 = 12 << 20;
+/// A small `memory-max` lowers that to 1/`PEER_MEMORY_PART` of it, and to `PEER_BYTES_MIN` at the least.
+const PEER_MEMORY_PART: u64 = 32;
+const PEER_BYTES_MIN: u64 = 2 << 20;
 /// Operations that all shards together collect for a commit before they hold publishers: a few tenths of a second of
 /// writing.
 const STORE_OPERATIONS_MAX: u64 = 1 << 16;
@@ -211,10 +215,14 @@ impl Shard {
         let weigh = |volume: Volume| volume.bytes + volume.items * MESSAGE_BYTES;
         let peer = self.cluster.replica().nodes().behind(stream);
         let unsent = peer.map_or(0, |peer| self.outboxes.unsent_bytes(peer));
-        let stream = &self.outbound[stream];
+        let (stream, limits) = (&self.outbound[stream], &self.config.mqtt.limits);
+        let bytes_max = match limits.memory_bytes_max {
+            0 => PEER_BYTES_MAX,
+            bytes => (bytes / PEER_MEMORY_PART).clamp(PEER_BYTES_MIN, PEER_BYTES_MAX),
+        };
         Load {
             queued: weigh(stream.outstanding()) + unsent,
-            limit: PEER_BYTES_MAX.min(self.config.mqtt.limits.outbox_bytes()),
+            limit: bytes_max.min(limits.outbox_bytes()),
             drained: weigh(stream.delivered()),
         }
     }
@@ -241,6 +249,8 @@ impl Shard {
         // nothing else bounds the memory of paged-out and retained messages, which other shards' publishers add to a batch too
         self.persistence.pager_mut().report_unwritten();
         let (unwritten, unwritten_max) = self.persistence.pager().unwritten();
+        // a shard that is behind would put all that waits for it into one batch
+        let unwritten = unwritten + RETAINED_COPIES as u64 * self.outbound.retaining_bytes();
         if unwritten > 0 && !holds_nobody {
             batch.queued = batch.queued.max(unwritten * batch.limit / unwritten_max);
         }

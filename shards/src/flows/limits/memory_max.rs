@@ -44,6 +44,9 @@ const RETAINED_PERCENT: u64 = 75;
 /// compaction of that index several times.
 const LONG_TOPIC_RETAINED_PERCENT: u64 = 10;
 const LONG_TOPIC_BYTES: usize = 1024;
+/// A store that is written at full speed takes so many times the memory for pages. Retained messages leave that free, as long
+/// as they still get half of the usable `memory-max`.
+const STORE_TIMES: u64 = 2;
 /// While memory is full, a client may still have this many subscriptions, with filters of up to `SHORT_FILTER_BYTES`.
 const FEW_SUBSCRIPTIONS: usize = 100;
 const SHORT_FILTER_BYTES: usize = 256;
@@ -238,8 +241,15 @@ impl Shard {
         } else {
             RETAINED_PERCENT
         };
-        let is_there = held + more as u64 <= self.limits.memory().maximum() / 100 * percent
-            && (!is_large || self.memory_below(100).is_ok());
+        let (maximum, pager) = (self.limits.memory().maximum(), self.persistence.pager());
+        let store_bytes = match pager.is_on() {
+            true => STORE_TIMES * pager.limits().memory_bytes as u64,
+            false => 0,
+        };
+        let bytes_max =
+            (maximum / 100 * percent).min(maximum.saturating_sub(store_bytes).max(maximum / 2));
+        let is_there =
+            held + more as u64 <= bytes_max && (!is_large || self.memory_below(100).is_ok());
         is_there.then_some(()).ok_or(Limited::MemoryRetained)
     }
 

@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`memory-max` on the default store."""
+
+import os
+
+import pytest
+
+from harness import LARGE_DEADLINE, V5
+from harness.broker import resident_bytes
+from harness.command_line import check
+from harness.sessions import admitted
+from harness.site import Site
+from harness.wire import publish
+
+MIB = 1 << 20
+# What `memory-max` sets aside for code. How much of it is resident depends on the build.
+CODE_BYTES = 16 * MIB
+
+
+@pytest.mark.full
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_flood_of_retained_qos_0_messages_stays_within_it(tmp_path, size):
+    with Site(tmp_path / "site", size, {"mqtt": {"limits": {"memory-max": "128MiB"}}}) as site:
+        publisher, _ = admitted(site.nodes[0], V5, "publisher", clean=True, block=None)
+        publisher.socket.settimeout(LARGE_DEADLINE)
+        peak = 0
+        # more topics than fit, each written three times
+        for first in [*range(0, 70_000, 500)] * 3:
+            topics = (f"state/{number}" for number in range(first, first + 500))
+            publisher.socket.sendall(b"".join(publish(V5, topic, os.urandom(1000), retain=True) for topic in topics))
+            peak = max(peak, *(resident_bytes(node.process.pid, "RssAnon") for node in site.nodes))
+        assert publisher.publish("state/0", b"last", qos=1, retain=True).reason < 0x80
+        for node in site.nodes:
+            assert sum(node.metric("corqtt_retained_messages", shard=shard) for shard in range(2 if site.cluster else 4)) > 40_000
+        assert peak < 128 * MIB - CODE_BYTES
+
+
+@pytest.mark.parametrize(
+    ("limit", "way", "is_named"), [("1GiB", "fjall", True), ("2GiB", "fjall", False), ("1GiB", "memory", False)]
+)
+def test_check_names_a_limit_under_which_the_store_takes_room_from_retained_messages(tmp_path, limit, way, is_named):
+    (tmp_path / "corqtt.yml").write_text(f"mqtt: {{limits: {{memory-max: {limit}}}}}")
+    status, report = check(tmp_path, "--conf=corqtt.yml", f"--storage-way={way}")
+    assert (status, "retained messages leave a part" in report) == (0, is_named), report
