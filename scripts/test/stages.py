@@ -216,7 +216,7 @@ def inputs(full: bool) -> Iterator[Job]:
 @stage
 def hostile(full: bool) -> Iterator[Job]:
     """hostile input and overload, beside a well-behaved client"""
-    for variant in (Variant(2, "epoll"), *extra(full, Variant(1))):
+    for variant in (Variant(2, "epoll", "fjall"), *extra(full, Variant(1))):
         yield pytest("hostile", variant, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 
 
