@@ -314,7 +314,7 @@ causes! {
         "the worker has held a job for longer than mqtt.shared.ack-timeout",
         "check whether it hangs or forgets to acknowledge, or raise that timeout";
     JobFails "job-fails", Disconnects, Once,
-        "the worker goes away with a job that has come back several times; the job becomes a dead letter if other jobs succeed",
+        "the worker goes away with a job that has come back several times; the job becomes a dead letter after mqtt.shared.max-attempts",
         "see the worker's own log for why it crashes";
     KeepAliveTimeout "keep-alive-timeout", Disconnects, PerClient(3),
         "the client keeps missing its keep-alive",

@@ -20,7 +20,6 @@
 #![forbid(unsafe_code)]
 
 mod alias;
-mod attempts;
 mod causes;
 mod deliver;
 mod drops;
@@ -47,7 +46,6 @@ mod view;
 mod will;
 mod window;
 
-pub use attempts::Attempts;
 pub use causes::{Cause, DropReason, Explanation, Threshold, Unit};
 pub use deliver::{Delivered, Grant, PAGED_ENTRY_BYTES, StoredRange, Unsent, WantedPage};
 pub use deliver::{DoneJob, HeldJob, LOOK_AHEAD_MESSAGES, Peeked};

@@ -68,8 +68,8 @@ impl DeclaredGroup {
 }
 
 impl GroupSettings {
-    /// The lowest limit of attempts, apart from 0.
-    pub const ATTEMPTS_MIN: u16 = corqtt_session::Attempts::LIMIT_MIN;
+    /// The lowest limit of attempts, apart from 0: two among other jobs, and one alone.
+    pub const ATTEMPTS_MIN: u16 = 3;
 
     /// The window that is set for the group with this full filter.
     #[inline]
@@ -96,6 +96,12 @@ impl GroupSettings {
     #[must_use]
     pub fn ack_timeout_of(&self, filter: &str) -> Duration {
         by_name(&self.ack_timeouts, filter).unwrap_or(self.ack_timeout)
+    }
+
+    /// After how long a job that no connected member may get is set aside; `None`: never.
+    pub(crate) fn decline_timeout_ms(&self, filter: &str) -> Option<u64> {
+        let timeout_ms = self.ack_timeout_of(filter).as_millis() as u64;
+        (timeout_ms > 0 && self.attempts_max_of(filter) > 0).then_some(timeout_ms)
     }
 
     /// After how many seconds with one job a member is pointed out to operators, and after how many that is a problem. Both

@@ -19,8 +19,6 @@ pub(crate) enum Verdict {
 #[derive(Debug, Default)]
 pub(crate) struct DeclinedKeys {
     buckets: BTreeMap<u16, Declined>,
-    /// When a member last did a job of the group.
-    success_ms: u64,
 }
 
 #[derive(Debug)]
@@ -35,8 +33,7 @@ impl DeclinedKeys {
         self.buckets.is_empty()
     }
 
-    /// Only another job's success sets a job aside, since a wrong rule for all members must not empty the backlog. Without
-    /// `patience_ms` nothing does.
+    /// A job is set aside once its bucket has waited for `patience_ms`, and never without that.
     pub(crate) fn judge(&mut self, bucket: u16, patience_ms: Option<u64>, now_ms: u64) -> Verdict {
         let declined = self.buckets.entry(bucket).or_insert(Declined {
             since_ms: now_ms,
@@ -47,7 +44,7 @@ impl DeclinedKeys {
         let is_over = patience_ms.is_some_and(|ms| declined.since_ms + ms <= now_ms);
         if declined.is_retry_due {
             Verdict::Retry
-        } else if is_over && self.success_ms > declined.since_ms {
+        } else if is_over {
             Verdict::SetAside
         } else {
             Verdict::Wait
@@ -58,10 +55,6 @@ impl DeclinedKeys {
         if let Some(declined) = self.buckets.get_mut(&bucket) {
             declined.is_retry_due = false;
         }
-    }
-
-    pub(crate) const fn handle_success(&mut self, now_ms: u64) {
-        self.success_ms = now_ms;
     }
 
     pub(crate) fn retry_all(&mut self) {
@@ -81,16 +74,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_is_set_aside_only_after_its_wait_and_a_later_success() {
+    fn a_job_is_set_aside_only_after_its_wait() {
         let (mut keys, patience_ms) = (DeclinedKeys::default(), Some(30));
-        keys.handle_success(99);
         assert_eq!(keys.judge(7, patience_ms, 100), Verdict::Retry);
         keys.handle_retried(7);
         assert_eq!(keys.judge(7, patience_ms, 129), Verdict::Wait);
-        assert_eq!(keys.judge(7, patience_ms, 500), Verdict::Wait);
-        keys.handle_success(501);
-        assert_eq!(keys.judge(7, None, 502), Verdict::Wait);
-        assert_eq!(keys.judge(7, patience_ms, 502), Verdict::SetAside);
+        assert_eq!(keys.judge(7, None, 130), Verdict::Wait);
+        assert_eq!(keys.judge(7, patience_ms, 130), Verdict::SetAside);
         keys.retry_all();
         assert_eq!(keys.judge(7, patience_ms, 503), Verdict::Retry);
         keys.forget_old(503 + MEMORY_MS);

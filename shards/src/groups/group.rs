@@ -113,11 +113,11 @@ impl Times {
         (self.retried_ms, self.may_have_reader) = (now_ms, false);
     }
 
-    /// When the declined messages are served again.
-    pub(crate) const fn retry_ms(&self) -> u64 {
+    /// When the declined messages are served again. Those that have waited for `patience_ms` are then set aside.
+    pub(crate) fn retry_ms(&self, patience_ms: Option<u64>) -> u64 {
         match self.may_have_reader {
             true => self.retried_ms + RETRY_PAUSE_MS,
-            false => self.retried_ms + RETRY_MS,
+            false => self.retried_ms + patience_ms.unwrap_or(RETRY_MS).min(RETRY_MS),
         }
     }
 }

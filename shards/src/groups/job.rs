@@ -3,23 +3,28 @@
 //!
 //! Every release stores and moves a queue entry's subscription identifiers unchanged, so a record is encoded as such words:
 //!
-//! | Word | Format 1, of release 0.6.0 | Format 2 |
-//! |---|---|---|
-//! | 1 | The time of arrival | The same |
-//! | 2 | The bucket in 12 bits, and above it the declines; left out if 0 | The same, always present |
-//! | 3 | | The flags, and the version in the highest 8 bits |
-//! | 4 | | The ticket |
-//! | 5 to 7 | | The attempts; left out if there are none |
+//! | Word | Format 1, of release 0.6.0 | Format 2, of release 0.7.0 | Format 3 |
+//! |---|---|---|---|
+//! | 1 | The time of arrival | The same | The same |
+//! | 2 | The bucket in 12 bits, and above it the declines; left out if 0 | The same, always present | The same |
+//! | 3 | | The flags, and 2 in the highest 8 bits | The same, so that release 0.7.0 reads the words that it knows |
+//! | 4 | | The ticket | The same |
+//! | 5 | | The attempts in the low 16 bits; left out if 0 | The same |
+//! | 6 and 7 | | The time of the first attempt, which is no longer read | 0, or left out |
+//! | 8 | | | The time of the first decline; left out if 0 |
 //!
 //! In a member's copy the record follows the subscription's identifier, and is told from it by its first word, which is larger
 //! than any identifier.
 
-use corqtt_session::{Attempts, Now, Peeked};
+use corqtt_session::{Now, Peeked};
 use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 
 use super::buckets::BUCKET_BITS;
+use crate::config::GroupSettings;
 
+/// A job that has come back this often is a *suspect*, and is given out alone.
+const SUSPECT_ATTEMPTS: u16 = GroupSettings::ATTEMPTS_MIN - 1;
 const VERSION: u32 = 2;
 const VERSION_SHIFT: u32 = 24;
 const LACKS_BUCKET: u32 = 1;
@@ -39,7 +44,10 @@ pub(crate) struct JobRecord {
     pub(crate) bucket: Option<u16>,
     /// How many shards, or members of an ordered group, could not be sent the message.
     pub(crate) declines: u8,
-    pub(crate) attempts: Attempts,
+    /// In a group that keeps no order: the calendar time since which no connected member may get the job. Otherwise 0.
+    pub(crate) declined_secs: u32,
+    /// How often a member's connection has ended while it held the job.
+    pub(crate) attempts: u16,
     /// With a member of an ordered group: what its shard knows the loan by. Otherwise 0.
     pub(crate) ticket: u32,
     /// With a member of an ordered group: the group's owner has the job too.
@@ -61,13 +69,19 @@ impl JobRecord {
     #[inline]
     pub(crate) fn has_history(self, now: Now) -> bool {
         let old = 1..Self::new(now).arrived_secs.saturating_sub(1);
-        !self.attempts.is_none() || old.contains(&self.arrived_secs)
+        self.attempts > 0 || self.declined_secs > 0 || old.contains(&self.arrived_secs)
+    }
+
+    /// Whether the job is given out alone.
+    #[inline]
+    pub(crate) const fn is_suspect(self) -> bool {
+        self.attempts >= SUSPECT_ATTEMPTS
     }
 
     /// Whether the job has come back after it was given out alone.
     #[inline]
     pub(crate) const fn has_failed_alone(self) -> bool {
-        self.attempts.lacks_evidence() || self.attempts.has_evidence()
+        self.attempts > SUSPECT_ATTEMPTS
     }
 
     /// The record of a segment's entry.
@@ -85,7 +99,8 @@ impl JobRecord {
         }
         Self {
             bucket: format_1.bucket.filter(|_| word(2) & LACKS_BUCKET == 0),
-            attempts: Attempts::from_words([4, 5, 6].map(word)),
+            declined_secs: word(7),
+            attempts: word(4) as u16,
             ticket: word(3),
             is_copy: word(2) & IS_COPY != 0,
             ..format_1
@@ -105,13 +120,23 @@ impl JobRecord {
         let key = u32::from(self.bucket.unwrap_or(0)) | u32::from(self.declines) << BUCKET_BITS;
         let flags =
             (u32::from(self.bucket.is_none()) * LACKS_BUCKET) | (u32::from(self.is_copy) * IS_COPY);
-        let [count, high, low] = self.attempts.to_words();
+        let (attempts, declined) = (u32::from(self.attempts), self.declined_secs);
         let (time, version) = (self.arrived_secs.max(NO_TIME), VERSION << VERSION_SHIFT);
-        let words = [time, key, version | flags, self.ticket, count, high, low, 0];
-        let len = match (key, flags | self.ticket, count) {
-            (_, _, 1..) => 7,
-            (_, 1.., _) => 4,
-            (1.., _, _) => 2,
+        let words = [
+            time,
+            key,
+            version | flags,
+            self.ticket,
+            attempts,
+            0,
+            0,
+            declined,
+        ];
+        let len = match (key, flags | self.ticket, attempts, declined) {
+            (_, _, _, 1..) => 8,
+            (_, _, 1.., _) => 5,
+            (_, 1.., ..) => 4,
+            (1.., ..) => 2,
             _ => 1,
         };
         Words::from(&words[..len])
@@ -137,27 +162,32 @@ mod tests {
     const SECS: u32 = 1_800_000_000;
 
     #[test]
-    fn both_formats_keep_their_words() {
+    fn all_formats_keep_their_words() {
         let record = |bucket, declines, attempts, ticket| JobRecord {
             arrived_secs: SECS,
             bucket,
             declines,
-            attempts: Attempts::from_words(attempts),
+            declined_secs: 0,
+            attempts,
             ticket,
             is_copy: ticket > 0,
         };
+        let declined = JobRecord {
+            declined_secs: SECS + 1,
+            ..record(Some(0), 0, 0, 0)
+        };
         for (job, words) in [
-            (record(Some(0), 0, [0; 3], 0), &[SECS][..]),
-            (record(Some(4095), 63, [0; 3], 0), &[SECS, 0x3_ffff]),
-            (record(Some(7), 0, [0; 3], 9), &[SECS, 7, 0x0200_0002, 9]),
-            (
-                record(None, 0, [19, 5, 6], 0),
-                &[SECS, 0, 0x0200_0001, 0, 19, 5, 6],
-            ),
+            (record(Some(0), 0, 0, 0), &[SECS][..]),
+            (record(Some(4095), 63, 0, 0), &[SECS, 0x3_ffff]),
+            (record(Some(7), 0, 0, 9), &[SECS, 7, 0x0200_0002, 9]),
+            (record(None, 0, 19, 0), &[SECS, 0, 0x0200_0001, 0, 19]),
+            (declined, &[SECS, 0, 0x0200_0000, 0, 0, 0, 0, SECS + 1]),
         ] {
             assert_eq!(*job.words(), *words);
             assert_eq!(JobRecord::of_entry(words), job);
         }
+        let format_2 = [SECS, 0, 0x0200_0001, 0, 0x1_0013, 0x1a3, 0x185c_5000];
+        assert_eq!(JobRecord::of_entry(&format_2), record(None, 0, 19, 0));
         assert_eq!(JobRecord::of_entry(&[]), JobRecord::default());
     }
 

@@ -13,6 +13,5 @@ pub(crate) mod remotes;
 pub(crate) mod report;
 pub(crate) mod segments;
 pub(crate) mod signal;
-pub(crate) mod successes;
 pub(crate) mod table;
 pub(crate) mod transfer;

@@ -3,7 +3,6 @@
 //!
 //! * The open loans of a bucket are all with one member. Time ends none of them.
 //! * Once one of them is back, the bucket gets no further loan until all have ended.
-//! * A bucket is *stuck* if only evidence is missing to set its first job aside. One later job then goes first, as a *probe*.
 //! * While jobs may be in unknown places, nothing is lent. An *inquiry* finds them: in its first round every shard waits until
 //!   what it has sent has arrived, and in the second one each says what it has.
 
@@ -28,11 +27,6 @@ const AHEAD_BYTES_MAX: usize = 1 << 20;
 const BATCH_BYTES: usize = 128 << 10;
 /// So many jobs that have failed alone take none of their member's room. They wait for its other jobs, which must get there.
 const SUSPECTS_MAX: u32 = 32;
-/// The first job of a stuck bucket waits this long for a probe, which may have to be read from the store.
-const PROBE_MS: u64 = 1000;
-/// While probes fail, only one in so many attempts is followed by another. The probe that ends an outage overtakes a sound job.
-const PROBE_PERIOD: u16 = 15;
-const _: () = assert!(u16::MAX.is_multiple_of(PROBE_PERIOD), "a count saturates");
 
 #[derive(Debug)]
 pub(crate) struct Owner {
@@ -48,12 +42,6 @@ pub(crate) struct Owner {
     /// The jobs that are back, of buckets with open loans and of those without.
     back: BTreeMap<u16, Vec<Returned>>,
     cleared: Vec<Returned>,
-    /// The stuck buckets, each with the time since which a probe is being looked for (monotonic ms).
-    stuck: BTreeMap<u16, Option<u64>>,
-    /// By loan: the members that are lent a job which is known to be at fault. They get no other bucket meanwhile.
-    doomed: BTreeMap<u64, (u64, u64)>,
-    /// A probe has failed, and no job has been done since.
-    probes_fail: bool,
     pub(crate) look_ahead: LookAhead,
     pub(crate) declined: DeclinedKeys,
     /// The members on reachable shards, in the order of the candidates of `owners`.
@@ -120,8 +108,7 @@ struct Hold {
     /// The loan whose job has moved, and may still come back.
     moving: Option<u64>,
     is_broken: bool,
-    is_probe: bool,
-    /// The last loan is a probe, or of a job that has failed alone. No other follows it.
+    /// The last loan is of a job that has failed alone. No other follows it.
     is_closed: bool,
 }
 
@@ -132,7 +119,6 @@ pub(crate) struct Returned {
     pub(crate) bucket: u16,
     pub(crate) record: JobRecord,
     pub(crate) lent: Lent,
-    pub(crate) is_probe: bool,
 }
 
 /// A member that can be lent jobs.
@@ -183,9 +169,6 @@ impl Owner {
             holds: HashMap::default(),
             back: BTreeMap::new(),
             cleared: Vec::new(),
-            stuck: BTreeMap::new(),
-            doomed: BTreeMap::new(),
-            probes_fail: false,
             look_ahead: LookAhead::default(),
             declined: DeclinedKeys::default(),
             seats: Vec::new(),
@@ -448,9 +431,13 @@ impl Owner {
         self.seats.iter().filter(|seat| self.has_room(seat)).count()
     }
 
-    pub(crate) fn has_room(&self, seat: &Seat) -> bool {
+    fn load_of(&self, seat: &Seat) -> Load {
         let load = self.channels[seat.at].loads.get(&seat.offer.candidate.id);
-        let (Offer { now, ahead, .. }, load) = (seat.offer, load.copied().unwrap_or_default());
+        load.copied().unwrap_or_default()
+    }
+
+    pub(crate) fn has_room(&self, seat: &Seat) -> bool {
+        let (Offer { now, ahead, .. }, load) = (seat.offer, self.load_of(seat));
         let open = load.open - load.suspects.min(SUSPECTS_MAX);
         open < now || open < now.saturating_add(ahead) && load.bytes < AHEAD_BYTES_MAX
     }
@@ -460,7 +447,7 @@ impl Owner {
         let strategy = self.strategy;
         if declines == 0 {
             let seat = self.seats[self.owners.owner(strategy, bucket)?];
-            if self.doomed.is_empty() {
+            if self.load_of(&seat).suspects == 0 {
                 return Some(seat);
             }
             return Some(self.substitute(seat, strategy, bucket).unwrap_or(seat));
@@ -473,12 +460,11 @@ impl Owner {
     /// The member that takes a bucket while the one in `seat` is likely to crash or hang on another bucket's job.
     #[cold]
     fn substitute(&self, seat: Seat, strategy: Strategy, bucket: u16) -> Option<Seat> {
-        let is_doomed = |seat: &Seat| self.doomed.values().any(|it| *it == seat.holder());
-        let holder = self.holds.get(&bucket).map(|hold| hold.holder);
-        if !is_doomed(&seat) || holder == Some(seat.holder()) {
+        if self.holds.get(&bucket).map(|hold| hold.holder) == Some(seat.holder()) {
             return None;
         }
-        let others = self.seats.iter().copied().filter(|seat| !is_doomed(seat));
+        let seats = self.seats.iter().copied();
+        let others = seats.filter(|seat| self.load_of(seat).suspects == 0);
         others.max_by_key(|seat| seat.offer.candidate.rank(strategy, bucket))
     }
 
@@ -501,23 +487,6 @@ impl Owner {
             None => !self.holds.contains_key(&ANY_BUCKET),
         };
         is_free && self.has_room(seat) && !self.channels.iter().any(is_foreign)
-    }
-
-    /// The bucket's first job has come back `count` times.
-    pub(crate) fn handle_stuck(&mut self, bucket: u16, count: u16) {
-        if !self.probes_fail || count.is_multiple_of(PROBE_PERIOD) {
-            self.stuck.insert(bucket, None);
-        }
-    }
-
-    /// Whether the bucket's jobs that have failed without evidence let a later one go first.
-    pub(crate) fn awaits_probe(&mut self, bucket: u16, now_ms: u64) -> bool {
-        let since_ms = self.stuck.get_mut(&bucket);
-        let awaits = since_ms.is_some_and(|ms| *ms.get_or_insert(now_ms) + PROBE_MS > now_ms);
-        if !awaits {
-            self.stuck.remove(&bucket);
-        }
-        awaits
     }
 
     /// The buckets with an open loan of a job that another segment than this owner's front keeps.
@@ -546,21 +515,16 @@ impl Owner {
     ) {
         self.last_loan += 1;
         let (number, Candidate { id: member, .. }) = (self.last_loan, seat.offer.candidate);
-        if record.attempts.has_evidence() {
-            self.doomed.insert(number, seat.holder());
-        }
-        let is_probe = self.stuck.remove(&bucket).is_some();
         let hold = self.holds.entry(bucket).or_insert(Hold {
             holder: (seat.channel, member),
             open: 0,
             last: 0,
             moving: None,
             is_broken: false,
-            is_probe,
             is_closed: false,
         });
         hold.open += 1;
-        hold.is_closed = is_probe || record.has_failed_alone();
+        hold.is_closed = record.has_failed_alone();
         hold.moving = hold.moving.or_else(|| kept.is_none().then_some(number));
         let channel = &mut self.channels[seat.at];
         let load = channel.loads.entry(member).or_default();
@@ -592,9 +556,6 @@ impl Owner {
     /// Returns the job if it is done and was kept.
     fn end_loan(&mut self, at: usize, number: u64, returned: Option<JobRecord>) -> Option<Lent> {
         let loan = self.loans.remove(&number)?;
-        if loan.record.attempts.has_evidence() {
-            self.doomed.remove(&number);
-        }
         let (loads, bucket) = (&mut self.channels[at].loads, loan.bucket);
         match loads.get_mut(&loan.member) {
             Some(load) if load.open > 1 => {
@@ -607,9 +568,6 @@ impl Owner {
         hold.open -= 1;
         hold.moving.take_if(|moving| *moving == number);
         hold.is_broken |= returned.is_some();
-        self.probes_fail = returned.is_some_and(|record| {
-            self.probes_fail || hold.is_probe && record.attempts != loan.record.attempts
-        });
         let done = match (returned, loan.kept) {
             (Some(record), Some(lent)) => {
                 self.back.entry(bucket).or_default().push(Returned {
@@ -617,7 +575,6 @@ impl Owner {
                     bucket,
                     record,
                     lent,
-                    is_probe: hold.is_probe,
                 });
                 None
             }

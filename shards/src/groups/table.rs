@@ -11,7 +11,6 @@ use foldhash::HashMap;
 
 use super::group::Group;
 use super::segments::Lent;
-use super::successes::Successes;
 use super::transfer::FIRST_NUMBER_BITS;
 use crate::slot::SessionSlot;
 
@@ -75,7 +74,6 @@ pub(crate) struct Groups {
     /// By id: the groups whose homes this shard has claimed.
     claims: BTreeMap<Arc<str>, Arc<str>>,
     sending: Option<Box<Sending>>,
-    successes: Successes,
     /// The qualified filters of the declared groups, as of this many changes of the tenants.
     declared: BTreeSet<Arc<str>>,
     declared_at: Option<u64>,
@@ -102,7 +100,6 @@ impl Groups {
             acknowledged: HashMap::default(),
             claims: BTreeMap::new(),
             sending: None,
-            successes: Successes::default(),
             declared: BTreeSet::new(),
             declared_at: None,
             has_new_declarations: true,
@@ -125,14 +122,6 @@ impl Groups {
 
     pub(crate) const fn set_has_ordered(&mut self, has_ordered: bool) {
         self.has_ordered = has_ordered;
-    }
-
-    pub(crate) const fn successes(&self) -> &Successes {
-        &self.successes
-    }
-
-    pub(crate) const fn successes_mut(&mut self) -> &mut Successes {
-        &mut self.successes
     }
 
     pub(crate) const fn id(&self) -> u64 {

@@ -399,6 +399,21 @@ fn retained_memory_note(settings: &Settings) -> Option<String> {
     })
 }
 
+/// Tells a site that has settings for shared groups what has changed for their jobs.
+fn group_notes(settings: &Settings) -> Vec<String> {
+    let groups = &settings.mqtt.groups;
+    let has_groups = !groups.declared.is_empty()
+        || (settings.named.iter()).any(|named| named.name.starts_with("mqtt.shared."));
+    let mut notes = Vec::new();
+    if has_groups
+        && (groups.attempts_max > 0 || groups.attempts_maxima.values().any(|max| *max > 0))
+    {
+        notes.push("a shared group's job becomes a dead letter after max-attempts, or after ack-timeout if no worker may get it, even if no other job succeeds; \
+            so an outage that crashes every worker sets jobs aside, unless you write mqtt.shared.max-attempts: 0".to_owned());
+    }
+    notes
+}
+
 fn add_remarks(
     text: &mut String,
     settings: &Settings,
@@ -426,6 +441,7 @@ fn add_remarks(
     let mut of_store = memory_store_notes(settings, bridge.is_some());
     of_store.extend(unbounded_queue_note(settings));
     of_store.extend(retained_memory_note(settings));
+    let of_groups = group_notes(settings);
     let of_outputs = refusal_note(settings, bridge.is_some());
     let notes: Vec<_> = notices
         .chain(&expiring)
@@ -435,6 +451,7 @@ fn add_remarks(
         .chain(&of_http)
         .chain(&of_store)
         .chain(&of_outputs)
+        .chain(&of_groups)
         .collect();
     if !notes.is_empty() {
         text.push_str("notes:\n");

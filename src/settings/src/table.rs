@@ -221,7 +221,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.shared.windows", Kind::Map, Derived("about two seconds of each member's work"),
         "by the name of a group: the unacknowledged messages that each member may hold, from 1 to 65535").reloads(),
     key("mqtt.shared.max-attempts", number(0, 65_535), Is("20"),
-        "attempts after which a job that keeps coming back from members is a dead letter, if other jobs succeed; at least 5, or 0 for no limit").reloads()
+        "attempts after which a job that keeps coming back from members is a dead letter; at least 3, or 0 for no limit").reloads()
         .sets(fields!(groups.attempts_max)),
     key("mqtt.shared.attempts", Kind::Map, Preset::None, "max-attempts of groups by their names, where it differs").reloads(),
     key("mqtt.shared.ack-timeout", seconds(0, ACK_TIMEOUT_SECS_MAX), Is("30m"),

@@ -347,8 +347,8 @@ fn a_wrong_window_or_declaration_is_refused_with_the_next_step() {
     let cases = [
         ("windows: {a: 0}", "expected 1 to 65535"),
         ("windows: {a: 65536}", "expected 1 to 65535"),
-        ("max-attempts: 4", "expected 5 to 65535, or 0"),
-        ("attempts: {a: 1}", "expected 5 to 65535, or 0"),
+        ("max-attempts: 2", "expected 3 to 65535, or 0"),
+        ("attempts: {a: 1}", "expected 3 to 65535, or 0"),
         ("windows: {$share/a/j: 5}", "is no name of a group"),
         ("declared: [{group: a}]", "needs group and filter"),
         ("declared: [{group: a+, filter: j}]", "is no name of a group"),

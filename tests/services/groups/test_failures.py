@@ -34,6 +34,7 @@ pytestmark = pytest.mark.full
 Start = Callable[..., Site]
 DECLARED = {"declared": [WORKERS]}
 SOURCE = "group/workers"
+LARGE = 600_000
 NOT_AUTHORIZED, IMPLEMENTATION_SPECIFIC_ERROR = 0x87, 0x83
 
 
@@ -82,7 +83,7 @@ def test_a_job_that_crashes_its_only_worker_is_set_aside_and_can_be_sent_again(s
     (letter,) = letters(site, 1)
     assert (numbers([letter]), letter["topic"]) == ([10], "jobs/0")
     assert letter["reason"].startswith("max-attempts")
-    assert 3 <= supervisor.crashes[10] <= 12
+    assert 4 <= supervisor.crashes[10] <= 6
     status = site.ctl.run("status", status=1).stdout
     assert f"corqtt ctl dead-letters {SOURCE} --resend" in status
     assert '"jobs/0"' in status
@@ -96,15 +97,22 @@ def test_a_job_that_crashes_its_only_worker_is_set_aside_and_can_be_sent_again(s
     assert (count_letters(site), list(bystander.inbox)) == (0, [])
 
 
-@pytest.mark.parametrize("deployments", [0, 3])
+SCATTERED, IN_A_ROW = set(random.Random(127).sample(range(10_000), 10)), set(range(5000, 5010))
+
+
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "persistent"])
-def test_exactly_the_fatal_jobs_among_ten_thousand_become_dead_letters(start: Start, clean: bool, deployments: int) -> None:
-    site = start(DECLARED)
+@pytest.mark.parametrize(
+    ("strategy", "fatal", "deployments"),
+    [("round-robin", SCATTERED, 0), ("round-robin", SCATTERED, 3), ("round-robin", IN_A_ROW, 0), ("hash-topic", IN_A_ROW, 0)],
+    ids=["scattered", "deployments", "in-a-row", "in-one-key"],
+)
+def test_exactly_the_fatal_jobs_among_ten_thousand_become_dead_letters(
+    start: Start, clean: bool, strategy: str, fatal: set[int], deployments: int
+) -> None:
+    site = start(DECLARED | {"strategy": strategy})
     crew = site.crew
-    # a fatal job among the very last would have no later success to prove that the workers are sound
-    fatal = set(random.Random(127).sample(range(9500), 10))
     supervisor = Supervisor(crew, 4, fatal.__contains__, clean=clean)
-    crew.publish(10_000)
+    crew.publish(10_000, key=lambda number: 0 if number in fatal else number % 50)
     for step in range(4 * deployments):
         supervisor.until(lambda step=step: len(crew.done) >= 700 * (step + 1), "the next worker is due", 120)
         supervisor.replace(step % 4)
@@ -117,18 +125,31 @@ def test_exactly_the_fatal_jobs_among_ten_thousand_become_dead_letters(start: St
 
 
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "persistent"])
-def test_an_outage_that_crashes_every_worker_sets_nothing_aside(start: Start, clean: bool) -> None:
-    site = start(DECLARED | {"max-attempts": 5})
+@pytest.mark.parametrize("strategy", ["round-robin", "sticky"])
+def test_an_outage_sets_jobs_aside_one_by_one_and_they_come_back_only_by_command(start: Start, clean: bool, strategy: str) -> None:
+    site = start(DECLARED | {"max-attempts": 5, "strategy": strategy})
     crew = site.crew
-    supervisor = Supervisor(crew, 3, lambda number: number >= 100, clean=clean)
-    crew.publish(100)
-    supervisor.until(lambda: len(crew.done) == 100, "the first jobs are done")
     crew.publish(3)
-    supervisor.until(lambda: all(supervisor.crashes[number] >= 6 for number in range(100, 103)), "each job fails often", 60)
-    assert count_letters(site) == 0
+    supervisor = Supervisor(crew, 1, lambda _: True, clean=clean)
+    supervisor.until(has_letters(site, 3), "the jobs are set aside", 30)
+    assert supervisor.crashes.total() >= 2 + 3 * 3
     supervisor.is_fatal = lambda _: False
-    supervisor.until(lambda: len(set(crew.done)) == 103, "all jobs are done")
-    assert count_letters(site) == 0
+    crew.publish(3)
+    supervisor.until(lambda: len(crew.done) == 3, "the new jobs are done")
+    assert (sorted(crew.done), count_letters(site)) == ([3, 4, 5], 3)
+    site.ctl.run("dead-letters", SOURCE, "--resend")
+    supervisor.until(lambda: len(crew.done) == 6, "all jobs are done")
+
+
+def test_an_outage_sets_nothing_aside_and_keeps_the_order_without_a_limit_of_attempts(start: Start) -> None:
+    site = start(DECLARED | {"max-attempts": 0, "strategy": "sticky"})
+    crew = site.crew
+    supervisor = Supervisor(crew, 1, lambda _: True, clean=True)
+    crew.publish(20, via=[crew.publisher()])
+    supervisor.until(lambda: supervisor.crashes[0] > 25, "the first job fails often", 60)
+    supervisor.is_fatal = lambda _: False
+    supervisor.until(lambda: len(crew.done) == 20, "all jobs are done")
+    assert (count_letters(site), crew.done) == (0, list(range(20)))
 
 
 @pytest.mark.parametrize(("clean", "workers"), [(True, 1), (False, 1), (True, 3)], ids=["clean", "persistent", "three"])
@@ -143,19 +164,6 @@ def test_the_only_key_goes_on_behind_its_fatal_jobs(start: Start, strategy: str,
     supervisor.until(has_letters(site, 2), "both jobs are set aside")
     assert sorted(numbers(letters(site, 2))) == fatal
     assert list(dict.fromkeys(crew.done)) == [number for number in range(300) if number not in fatal]
-
-
-@pytest.mark.parametrize("strategy", ["round-robin", "sticky"])
-def test_a_fatal_job_that_is_alone_is_set_aside_once_another_succeeds(start: Start, strategy: str) -> None:
-    site = start(DECLARED | {"max-attempts": 5, "strategy": strategy})
-    crew = site.crew
-    supervisor = Supervisor(crew, 1, {0}.__contains__, clean=True)
-    crew.publish(1)
-    supervisor.until(lambda: supervisor.crashes[0] >= 5, "the job fails often")
-    assert count_letters(site) == 0
-    crew.publish(1)
-    supervisor.until(has_letters(site, 1), "the job is set aside")
-    assert (numbers(letters(site, 1)), set(crew.done)) == ([0], {1})
 
 
 @pytest.mark.parametrize(("keys", "fatal", "outage_crashes"), [(3, [0], 8), (10, [0], 10), (10, [0, 1, 2, 3, 4], 0)])
@@ -182,19 +190,6 @@ def test_a_job_that_hangs_its_worker_again_holds_up_no_other_key(start: Start) -
     (other,) = [worker for worker in supervisor.workers if worker.held != [0]]
     other.job_seconds = 0
     crew.await_done(crew.publish(40, key=str))
-
-
-def test_an_outage_sets_no_job_of_a_key_aside_and_lets_one_at_most_go_first(start: Start) -> None:
-    site = start(DECLARED | {"max-attempts": 5, "strategy": "sticky"})
-    crew = site.crew
-    supervisor = Supervisor(crew, 1, lambda _: True, clean=True)
-    crew.publish(20, via=[crew.publisher()])
-    supervisor.until(lambda: supervisor.crashes[2] > 0, "two later jobs have been tried", 60)
-    assert supervisor.crashes[0] >= 15
-    supervisor.is_fatal = lambda _: False
-    supervisor.until(lambda: len(crew.done) == 20, "all jobs are done")
-    assert count_letters(site) == 0
-    assert crew.done[1:] == sorted(set(range(20)) - {crew.done[0]})
 
 
 @pytest.mark.parametrize("windows", [{}, {"workers": 1}], ids=["paced", "one-by-one"])
@@ -238,12 +233,9 @@ def test_a_job_keeps_its_attempts_and_its_age_through_restarts_which_are_no_atte
     assert after["arrived_at"] == before["arrived_at"]
 
     supervisor = Supervisor(crew, 1, {0}.__contains__, clean=True)
-    for crashes in range(1, 5):
-        crew.publish(8)
-        supervisor.until(lambda crashes=crashes: supervisor.crashes[0] >= crashes, "the job fails again")
     supervisor.until(has_letters(site, 1), "the job is set aside")
     (letter,) = letters(site, 1)
-    assert f"came back {4 + supervisor.crashes[0]} times" in letter["reason"]
+    assert (letter["reason"], supervisor.crashes[0]) == ("max-attempts: it came back 8 times", 4)
 
 
 def test_a_qos_2_job_keeps_its_attempts_and_its_place_through_a_restart(start: Start) -> None:
@@ -468,6 +460,73 @@ def test_full_dead_letters_drop_their_oldest_jobs(start: Start) -> None:
     assert "it has dropped dead letters" in said(site, "status")
 
 
+@pytest.fixture
+def full(start: Start, request: pytest.FixtureRequest) -> Site:
+    """A site whose dead letters have job 0, and no room for another of its size. Its group has a persistent member that is away."""
+    shared = {"max-attempts": 3, "ack-timeouts": {"workers": getattr(request, "param", "30m")}}
+    site = start(shared, {"events": {"dead-letter-bytes": "1MiB"}})
+    site.crew.scale_to_zero(1)
+    worker = opened(site.nodes[0])[0]
+    worker.subscribe(site.crew.filter, 1)
+    site.crew.publish(1, via=[site.crew.publisher()], padding=LARGE)
+    worker.send(ack(PUBACK, worker.expect_message(acknowledge=False).pid, 0x80))
+    letters(site, 1)
+    await_group(site, backlog=0, held=0)
+    worker.close()
+    return site
+
+
+def make_room(site: Site) -> None:
+    assert numbers(letters(site, 1)) == [0]
+    site.ctl.run("dead-letters", SOURCE, "--delete", "--yes")
+
+
+def test_a_job_is_tried_again_until_its_letter_has_room(full: Site) -> None:
+    full.crew.nodes = full.nodes[:1]
+    full.crew.publish(1, padding=LARGE)
+    supervisor = Supervisor(full.crew, 1, lambda _: True, clean=True)
+    supervisor.until(lambda: supervisor.crashes[1] > 5, "the job comes again")
+    make_room(full)
+    supervisor.until(has_letters(full, 1), "the job is set aside")
+    assert numbers(letters(full, 1)) == [1]
+
+
+@pytest.mark.parametrize(("qos", "kind"), [(1, PUBACK), (2, PUBREC)])
+def test_a_refused_job_stays_with_its_worker_until_its_letter_has_room(full: Site, qos: int, kind: int) -> None:
+    worker = opened(full.nodes[0])[0]
+    worker.subscribe(full.crew.filter, qos)
+    full.crew.publish(1, qos=qos, padding=LARGE)
+    worker.send(ack(kind, worker.expect_message(acknowledge=False).pid, 0x80))
+    worker.expect_alive()
+    await_group(full, held=1)
+    make_room(full)
+    (letter,) = letters(full, 1)
+    assert (numbers([letter]), letter["reason"].split(":")[0]) == ([1], "refused")
+    await_group(full, backlog=0, held=0)
+    worker.expect_alive()
+
+
+@pytest.mark.parametrize("full", ["1s"], indirect=True)
+def test_a_job_that_no_member_can_get_waits_until_its_letter_has_room(full: Site) -> None:
+    full.crew.hire(node=full.nodes[0], connect={"maximum_packet_size": 500})
+    full.crew.publish(1, padding=LARGE)
+    full.crew.work_for(4)
+    await_group(full, declined=1)
+    make_room(full)
+    assert numbers(letters(full, 1)) == [1]
+
+
+def test_the_qos_2_job_of_a_session_that_ends_returns_if_its_letter_has_no_room(full: Site) -> None:
+    crew = full.crew
+    victim = crew.hire(HANGS, node=full.nodes[0], qos=2, clean=True)
+    job = crew.publish(1, qos=2, padding=LARGE)
+    crew.until(lambda: victim.held, "the worker holds the job")
+    victim.drop()
+    crew.hire(qos=2)
+    crew.await_done(job)
+    assert count_letters(full) == 1
+
+
 def test_a_job_that_is_too_large_for_one_member_goes_to_another(start: Start) -> None:
     site = start(DECLARED)
     crew = site.crew
@@ -499,20 +558,21 @@ def test_a_key_waits_behind_a_job_that_is_too_large_for_all_members(start: Start
     assert crew.done[len(others) :] == waiting
 
 
-def test_a_job_that_no_member_can_get_is_set_aside_once_another_key_succeeds(start: Start) -> None:
-    site = start(DECLARED | {"strategy": "hash-topic", "ack-timeout": "60s"})
+@pytest.mark.parametrize("strategy", ["round-robin", "hash-topic"])
+def test_a_job_that_no_member_can_get_is_set_aside_after_the_timeout(start: Start, strategy: str) -> None:
+    site = start(DECLARED | {"strategy": strategy, "ack-timeout": "3s"})
     crew = site.crew
-    crew.hire(connect={"maximum_packet_size": 500})
-    via = [crew.publisher()]
-    large, later = crew.publish(2, via=via, padding=1000), crew.publish(5, via=via)
-    until(lambda: site.api.get("/api/v1/group", **WORKERS)["declined"], bool, "the jobs are declined")
-    crew.work_for(1.5)
-    assert (count_letters(site), crew.done) == (0, [])
-    other = crew.publish(1, via=via, key=str)
+    for _ in range(3):
+        crew.hire(connect={"maximum_packet_size": 500})
+    via, began = [crew.publisher()], time.monotonic()
+    large = crew.publish(2, via=via, padding=1000)
+    crew.until(has_letters(site, 1), "a job is set aside", 20)
+    # the broker counts whole seconds
+    assert time.monotonic() - began >= 2
     found = letters(site, 2)
-    assert (numbers(found), found[0]["reason"].split(":")[0]) == (large, "declined")
-    crew.await_done(later)
-    assert crew.done == other + later
+    assert (sorted(numbers(found)), {letter["reason"].split(":")[0] for letter in found}) == (large, {"declined"})
+    crew.await_done(crew.publish(5, via=via))
+    await_group(site, backlog=0, declined=0)
 
 
 @pytest.mark.parametrize(

@@ -64,3 +64,13 @@ def test_a_home_of_format_2_opens_whole(spawn, closing, tmp_path):
     crew.hire()
     crew.await_done(range(1, 31))
     assert sorted(crew.done, key=lambda number: number % 2) == [*range(2, 31, 2), *range(1, 31, 2)]
+
+
+@pytest.mark.parametrize("node_count", [1])
+def test_the_declined_jobs_of_format_3_open_whole(start: Start, tmp_path):
+    dump = lzma.decompress(Path(__file__).with_name("jobs-format-3.xz").read_bytes())
+    (tmp_path / "site/0").mkdir(parents=True)
+    corqtt("store", "load", "-", *store_flags("fjall", tmp_path / "site/0/store"), stdin=dump)
+    crew = start({"declared": [WORKERS]}).crew
+    crew.hire()
+    crew.await_done(range(2))

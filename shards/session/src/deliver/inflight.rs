@@ -353,15 +353,8 @@ impl Session {
         };
         let first = flight.step == Step::FirstDue;
         let may_be_known = !first && flight.qos == QoS::ExactlyOnce;
-        let memberships = self.memberships.as_ref();
         match flight.step {
             Step::Committing => return self.send_releases(out),
-            Step::PublishDue
-                if memberships.is_some_and(|all| all.conduct.withheld.contains(&id)) =>
-            {
-                self.resend -= 1;
-                return Some(false);
-            }
             Step::PublishDue | Step::FirstDue if !may_resend => return self.send_releases(out),
             Step::PublishDue | Step::FirstDue => {}
             Step::ReleaseDue => {

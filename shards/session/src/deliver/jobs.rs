@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The jobs that a member of shared groups has in flight: for how long, and how they leave it without succeeding.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corqtt_codec::{
-    Message, MessageId, MessageRef, PacketId, PublishHeader, QoS, TopicName, namespace,
+    Message, MessageId, MessageRef, PacketId, PublishHeader, QoS, ReasonCode, TopicName, namespace,
 };
 
 use super::Unsent;
@@ -41,9 +42,9 @@ pub(crate) struct Conduct {
     last_done: Option<(u32, u64)>,
     /// See [`Session::set_apart`].
     apart_since_ms: Option<u64>,
-    /// See [`Session::withhold_jobs`].
-    pub(super) withheld: Vec<PacketId>,
-    /// How many jobs in flight take no room in a window: the withheld ones, and those of [`Session::set_forgotten`].
+    /// See [`Session::postpone_refusal`].
+    refusals: BTreeMap<PacketId, (QoS, ReasonCode)>,
+    /// How many jobs in flight take no room in a window; see [`Session::set_forgotten`].
     pub(super) idle_count: u32,
 }
 
@@ -99,36 +100,6 @@ impl Session {
         self.memberships.as_ref()?.conduct.apart_since_ms
     }
 
-    /// Call this before anything is sent on a new connection. The QoS 2 jobs for whose group and identifiers `waits` holds are not
-    /// sent again before [`Self::release_jobs`], so that later jobs go first. Shared subscriptions need no order `[MQTT5-4.6.0-6]`.
-    pub fn withhold_jobs(&mut self, waits: impl Fn(&str, &[u32]) -> bool) {
-        let Some(memberships) = &mut self.memberships else {
-            return;
-        };
-        let withheld = self.outbound.iter().filter(|(_, flight)| {
-            let group = flight.extra.group.as_deref();
-            flight.step == Step::PublishDue
-                && !flight.may_return()
-                && group.is_some_and(|group| waits(group, flight.extra.ids()))
-        });
-        memberships.conduct.withheld = withheld.map(|(id, _)| id).collect();
-        self.set_forgotten(0);
-    }
-
-    #[must_use]
-    pub fn withholds_jobs(&self) -> bool {
-        let memberships = self.memberships.as_ref();
-        memberships.is_some_and(|all| !all.conduct.withheld.is_empty())
-    }
-
-    /// Lets [`Session::pump`] send the withheld jobs, unless it has other messages in flight to send first.
-    pub fn release_jobs(&mut self) {
-        if let Some(memberships) = self.memberships.as_mut().filter(|_| self.resend == 0) {
-            memberships.conduct.withheld.clear();
-            self.resend = self.outbound.slot_count() as u32;
-        }
-    }
-
     /// The QoS 2 jobs of earlier connections that only await their PUBCOMP. A new process of the client may never send that.
     pub fn resumed_jobs(&self) -> impl Iterator<Item = (PacketId, &str)> {
         let has_any = self.has_windows() && self.outbound.len() > self.unacked.into();
@@ -140,18 +111,20 @@ impl Session {
 
     /// Gives the room of so many [resumed jobs](Self::resumed_jobs) to new ones. Returns whether the room has grown.
     pub fn set_forgotten(&mut self, count: u32) -> bool {
-        self.memberships.as_mut().is_some_and(|all| {
-            let count = count + all.conduct.withheld.len() as u32;
-            std::mem::replace(&mut all.conduct.idle_count, count) < count
-        })
+        let memberships = self.memberships.as_mut();
+        memberships.is_some_and(|all| std::mem::replace(&mut all.conduct.idle_count, count) < count)
     }
 
-    /// As [`Self::take_job`], for a [resumed job](Self::resumed_jobs). Its packet id no longer belongs to a group.
-    pub fn take_forgotten_job(&mut self, id: PacketId) -> Option<Unsent> {
-        let job = self.take_job(id);
-        let group = self.outbound.get_mut(id)?.extra.group.take()?;
-        self.memberships.as_mut()?.handle_removed(&group);
-        job
+    /// Removes a [resumed job](Self::resumed_jobs). Its packet id no longer belongs to a group.
+    pub fn remove_forgotten_job(&mut self, id: PacketId) {
+        self.take_job(id);
+        let group = self
+            .outbound
+            .get_mut(id)
+            .and_then(|flight| flight.extra.group.take());
+        if let (Some(group), Some(memberships)) = (group, &mut self.memberships) {
+            memberships.handle_removed(&group);
+        }
     }
 
     /// Replaces the identifiers of a message in flight. The store keeps the former ones until [`Self::store_flights_again`].
@@ -189,20 +162,41 @@ impl Session {
         }
     }
 
-    /// Ends the job that a PUBACK or a PUBREC with an error code is for, and returns it. `qos` tells which of the two has come.
-    /// `None`: the packet is not for a job.
-    pub fn take_refused_job(&mut self, id: PacketId, qos: QoS) -> Option<Unsent> {
+    /// A copy of the job with this packet id.
+    pub fn job(&mut self, id: PacketId) -> Option<Unsent> {
+        self.outbound.get_mut(id)?.to_job(self.durable)
+    }
+
+    /// As [`Self::job`], for a PUBACK or a PUBREC with an error code. `qos` tells which of the two has come.
+    pub fn refused_job(&mut self, id: PacketId, qos: QoS) -> Option<Unsent> {
         let flight = self.outbound.get_mut(id)?;
         let is_open = matches!(flight.step, Step::Published | Step::PublishDue);
-        let job = (is_open && flight.qos == qos).then(|| flight.to_job(self.durable))??;
+        (is_open && flight.qos == qos).then(|| flight.to_job(self.durable))?
+    }
+
+    /// Ends a [refused job](Self::refused_job) as acknowledged.
+    pub fn end_refused_job(&mut self, id: PacketId) {
         self.finish(id);
-        Some(job)
+    }
+
+    /// Leaves a [refused job](Self::refused_job) in flight, and remembers the refusal until the connection ends.
+    pub fn postpone_refusal(&mut self, id: PacketId, qos: QoS, code: ReasonCode) {
+        if let Some(memberships) = &mut self.memberships {
+            memberships.conduct.refusals.insert(id, (qos, code));
+        }
+    }
+
+    pub fn take_postponed_refusals(&mut self) -> BTreeMap<PacketId, (QoS, ReasonCode)> {
+        let memberships = self.memberships.as_mut();
+        memberships.map_or_else(BTreeMap::new, |all| {
+            std::mem::take(&mut all.conduct.refusals)
+        })
     }
 
     /// Takes a job away from a member whose connection is ending. At QoS 2 its packet id stays, since the client may hold that
     /// until PUBREL.
     pub fn take_job(&mut self, id: PacketId) -> Option<Unsent> {
-        let job = self.outbound.get_mut(id)?.to_job(self.durable)?;
+        let job = self.job(id)?;
         if job.qos == QoS::AtLeastOnce {
             self.withdraw_flight(id);
             self.note_dequeued(job.seq);

@@ -175,7 +175,7 @@ impl Shard {
             return true;
         }
         // a transfer has waited already, so it need not queue behind this shard's messages
-        let goes_at_once = !is_ordered && record.is_none_or(|record| !record.attempts.is_suspect());
+        let goes_at_once = !is_ordered && record.is_none_or(|record| !record.is_suspect());
         let view = self.router.topics().group(filter).filter(|_| goes_at_once);
         let is_delivered = view
             .map(|view| view.filter().clone())

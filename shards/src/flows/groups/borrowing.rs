@@ -155,15 +155,10 @@ impl Shard {
     /// Ends the loans that no member has any more, and finds those that are bound, and the buckets that members hold without a loan.
     fn scan_flights(&mut self, group: &Group, borrower: &mut Borrower) {
         let (mut tickets, mut foreign) = (BTreeSet::new(), BTreeSet::new());
-        let count_max = self.config.mqtt.groups.attempts_max_of(&group.filter);
         for session in group.members.holders() {
             for (ids, topic, may_return) in self.sessions[session].session.flights_of(&group.filter)
             {
                 let record = JobRecord::of_copy(ids).unwrap_or_default();
-                if !may_return && record.attempts.needs_probe(count_max) {
-                    // the job is withheld from its member, so that a later one can go first
-                    continue;
-                }
                 if borrower.held().contains_key(&record.ticket) {
                     tickets.insert(record.ticket);
                     if !may_return {
@@ -279,10 +274,10 @@ impl Shard {
         {
             return Verdict::Wait;
         }
-        if !loan.record.attempts.is_suspect() {
+        if !loan.record.is_suspect() {
             return Verdict::Give;
         }
-        match self.readiness(member, &group.filter, loan.record.attempts) {
+        match self.readiness(member, &group.filter) {
             Readiness::Ready => Verdict::Give,
             Readiness::Draining => Verdict::Wait,
             Readiness::Unfit => Verdict::PassOver,

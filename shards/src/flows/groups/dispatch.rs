@@ -90,8 +90,8 @@ impl Shard {
         waiting: Waiting,
         takers: &mut Vec<Member>,
     ) -> bool {
-        if waiting.record.attempts.is_suspect() {
-            return self.dispatch_suspect(group, waiting, waiting.record.attempts, takers);
+        if waiting.record.is_suspect() {
+            return self.dispatch_suspect(group, waiting, takers);
         }
         let first = match group.members.strategy {
             Strategy::Random => self.router.random() as u32 as usize,
@@ -132,8 +132,8 @@ impl Shard {
         true
     }
 
-    /// Passes a message that no connected member of this shard may read on to the next shard, or after a full round sets it
-    /// aside. Returns false if it stays.
+    /// Passes a message that no connected member of this shard may read on to the next shard, or after a full round to the
+    /// declined ones. Returns false if it stays.
     fn pass_on_unreadable(&mut self, group: &mut Group, waiting: Waiting) -> bool {
         let (online, message) = (&group.members.online, self.message_of(waiting));
         if online.is_empty()

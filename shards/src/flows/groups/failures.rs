@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{PacketId, TopicFilter, namespace};
-use corqtt_session::{Attempts, Cause, Peeked, SessionKind, Unsent};
+use corqtt_session::{Cause, Peeked, SessionKind, Unsent};
 
 use super::holding::ACK_TIMEOUT;
 use crate::flows::cluster::redirect::is_going_away;
@@ -32,9 +32,6 @@ impl Shard {
         if !state.has_windows() || state.kind() != SessionKind::Client {
             return;
         }
-        for filter in Vec::from_iter(state.groups().cloned()) {
-            self.note_success(session, &filter);
-        }
         if self.lifecycle.is_draining()
             || close.reason.is_some_and(is_going_away)
             || !self.may_have_backlogs()
@@ -47,19 +44,12 @@ impl Shard {
         let (mut returnable, mut returns) = (Vec::new(), close.why == Why::Broker(ACK_TIMEOUT));
         let mut bound = None;
         for mut job in self.failed_jobs(session) {
-            let count_max = self.config.mqtt.groups.attempts_max_of(&job.group);
-            let is_last = job.record.attempts.is_last(count_max);
             self.add_attempt(session, &mut job);
-            let attempts = job.record.attempts;
-            let state = &mut self.sessions[session].session;
-            if is_last {
-                if let Some(job) = state.take_job(job.packet_id) {
-                    let reason = format!("max-attempts: it came back {} times", attempts.count());
-                    self.set_job_aside(session, &job, reason);
-                }
+            if self.set_aside_after_last_attempt(session, &job) {
+                self.sessions[session].session.take_job(job.packet_id);
             } else if may_leave && job.may_return {
                 returnable.push(job.packet_id);
-                returns |= attempts.is_suspect();
+                returns |= job.record.is_suspect();
             } else if may_leave {
                 bound = Some(job.packet_id);
             }
@@ -98,64 +88,28 @@ impl Shard {
     }
 
     fn add_attempt(&mut self, session: SessionSlot, job: &mut Failed) {
-        let attempts = &mut job.record.attempts;
-        let was_alone = attempts.is_suspect();
-        if was_alone && !attempts.has_evidence() {
-            self.gather_evidence(session, &job.group, job.may_return, attempts);
-        }
-        attempts.handle_failed(self.now.wall_ms);
-        let count = attempts.count();
+        job.record.attempts = job.record.attempts.saturating_add(1);
         let ids = Vec::from_iter(job.identifier.into_iter().chain(job.record.words()));
         let state = &mut self.sessions[session].session;
         state.set_job_ids(job.packet_id, &ids);
         self.budget.spend(1);
-        if was_alone {
+        if job.record.has_failed_alone() {
             let held = (state.held_jobs(self.now)).find(|held| held.packet_id == job.packet_id);
             let topic = held.map_or("", |held| namespace::split_topic(held.topic).1);
-            let detail = format!("attempt {count} at {:?}", shortened(topic));
+            let detail = format!("attempt {} at {:?}", job.record.attempts, shortened(topic));
             self.record_session_cause(Cause::JobFails, 1, session, &detail);
         }
     }
 
-    /// Two kinds of success speak against a job: that of the member on which it has now failed, and that of a member which has
-    /// connected since its first failure. Other members may be the old ones during a deployment that crashes every new one.
-    fn gather_evidence(
-        &mut self,
-        session: SessionSlot,
-        filter: &str,
-        may_return: bool,
-        attempts: &mut Attempts,
-    ) {
-        let view = self.router.topics().group(filter);
-        let online = view.into_iter().flat_map(|view| {
-            (0..view.online_count()).map(move |at| SessionSlot::of(view.member(at).0))
-        });
-        for member in Vec::from_iter(online.chain([session])) {
-            let state = &self.sessions[member].session;
-            // a job that cannot return stands before all others of its member until it is withheld, so other members count too
-            if (member == session || !may_return)
-                && state.window(filter).is_some_and(|window| window.done() > 0)
-                && let Some(done) = state.last_done_job(self.now)
-            {
-                attempts.handle_success(self.now.wall_ms.saturating_sub(done.sent_ms_ago));
-            }
-            self.note_success(member, filter);
+    /// Returns false if the job has attempts left, or its letter finds no room.
+    fn set_aside_after_last_attempt(&mut self, session: SessionSlot, failed: &Failed) -> bool {
+        let attempts = failed.record.attempts;
+        if !(1..=attempts).contains(&self.config.mqtt.groups.attempts_max_of(&failed.group)) {
+            return false;
         }
-        attempts.handle_success(self.groups.successes().newest_ms(filter));
-    }
-
-    fn note_success(&mut self, session: SessionSlot, filter: &str) {
-        let entry = &self.sessions[session];
-        let window = entry.session.window(filter);
-        // a new process also completes the QoS 2 jobs that its predecessor has lost
-        if window.is_some_and(|window| window.done() > 0)
-            && entry.session.last_done_job(self.now).is_some()
-        {
-            let connected_ms = entry.activity.connected_at_ms;
-            self.groups
-                .successes_mut()
-                .handle_success(filter, connected_ms);
-        }
+        let reason = format!("max-attempts: it came back {attempts} times");
+        let job = self.sessions[session].session.job(failed.packet_id);
+        job.is_some_and(|job| self.set_job_aside(session, &job, &reason))
     }
 
     /// Returns the jobs that a session without a connection holds for groups which it has left.

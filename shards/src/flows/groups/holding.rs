@@ -28,7 +28,7 @@ impl Shard {
         if state.apart_since_ms().is_some() {
             self.wake_groups_of(session);
         }
-        self.release_stuck_jobs(session);
+        self.repeat_refusals(session);
         self.watch_resumed_jobs(session);
         self.watch_held_jobs(session);
         if self.router.topics().is_member(session.key()) {
@@ -66,9 +66,10 @@ impl Shard {
             return;
         }
         for id in over {
-            if let Some(job) = self.sessions[session].session.take_forgotten_job(id) {
-                let reason = "ack-timeout: its worker resumed it at QoS 2, and sent no PUBCOMP";
-                self.set_job_aside(session, &job, reason.to_owned());
+            let reason = "ack-timeout: its worker resumed it at QoS 2, and sent no PUBCOMP";
+            let job = self.sessions[session].session.job(id);
+            if job.is_none_or(|job| self.set_job_aside(session, &job, reason)) {
+                self.sessions[session].session.remove_forgotten_job(id);
             }
         }
         self.wake_groups_of(session);

@@ -343,14 +343,27 @@ impl Shard {
         }
     }
 
-    /// Moves a waiting message to a declined segment.
+    /// Moves a waiting message to a declined segment, or sets it aside if it has been declined for long enough.
     pub(super) fn move_to_declined(&mut self, group: &mut Group, waiting: Waiting) {
+        let now_secs = (self.now.wall_ms / 1000) as u32;
+        let declined_secs = match waiting.record.declined_secs {
+            0 => now_secs,
+            secs => secs,
+        };
+        let waited_ms = u64::from(now_secs.saturating_sub(declined_secs)) * 1000;
+        let timeout_ms = self.config.mqtt.groups.decline_timeout_ms(&group.filter);
+        if timeout_ms.is_some_and(|ms| ms <= waited_ms)
+            && self.set_declined_aside(&group.filter, waiting)
+        {
+            return;
+        }
         let Some(lent) = self.take_waiting(waiting) else {
             return;
         };
         let is_persistent = self.sessions[lent.segment].session.is_persistent();
         let record = JobRecord {
             declines: 0,
+            declined_secs,
             ..waiting.record
         };
         self.move_within_shard(group, &lent, (Kind::Declined, is_persistent), record);
@@ -372,6 +385,10 @@ impl Shard {
 
 /// The identifiers of a member's copy.
 fn ids_of(member: Member, record: Option<JobRecord>) -> Words {
+    let record = record.map(|record| JobRecord {
+        declined_secs: 0,
+        ..record
+    });
     let mut ids = record.map(JobRecord::words).unwrap_or_default();
     if let Some(id) = member.subscription.id {
         ids.insert(0, id.get());

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes dead letters of jobs, and gives them back to their groups.
+//! Makes dead letters of jobs, and gives them back to their groups. While the dead letters are full, a job stays a job.
 
 use std::sync::Arc;
 
+use corqtt_codec::packet_type::{PUBACK, PUBREC};
 use corqtt_codec::{
     Message, MessageRef, PacketId, Payload, QoS, ReasonCode, TopicFilter, namespace,
 };
@@ -26,81 +27,120 @@ const LISTS_MAX: usize = 1000;
 
 impl Shard {
     /// Handles a PUBACK or a PUBREC with an error code, if that is for a job. No other member may get it `[MQTT5-4.8.2-6]`.
+    /// Returns false if the packet has to wait for room, and the job stays in flight.
     #[cold]
     pub(crate) fn handle_refused_job(
         &mut self,
         session: SessionSlot,
         (id, qos): (PacketId, QoS),
         code: ReasonCode,
-    ) {
+    ) -> bool {
         let state = &mut self.sessions[session].session;
-        if state.kind() == SessionKind::Client
-            && let Some(job) = state.take_refused_job(id, qos)
-        {
-            self.set_job_aside(session, &job, format!("refused: {code}"));
+        let is_client = state.kind() == SessionKind::Client;
+        let Some(job) = state.refused_job(id, qos).filter(|_| is_client) else {
+            return true;
+        };
+        let is_set_aside = self.set_job_aside(session, &job, &format!("refused: {code}"));
+        let state = &mut self.sessions[session].session;
+        match is_set_aside {
+            true => state.end_refused_job(id),
+            false => state.postpone_refusal(id, qos, code),
+        }
+        is_set_aside
+    }
+
+    /// Handles the refusals of a connected member again that have found no room.
+    pub(super) fn repeat_refusals(&mut self, session: SessionSlot) {
+        for (id, (qos, code)) in self.sessions[session].session.take_postponed_refusals() {
+            let kind = if qos == QoS::ExactlyOnce {
+                PUBREC
+            } else {
+                PUBACK
+            };
+            let entry = &self.sessions[session];
+            if entry.session.is_connected() {
+                self.handle_ack(entry.connection, kind, id, code);
+            }
         }
     }
 
-    /// Keeps the QoS 2 jobs of a session that ends.
-    pub(crate) fn set_bound_jobs_aside(&mut self, session: SessionSlot) {
+    /// Keeps the QoS 2 jobs of a session that ends. Returns those that find no room, which have to go back to their groups
+    /// against `[MQTT5-4.8.2-5]`, or would be lost.
+    pub(crate) fn set_bound_jobs_aside(&mut self, session: SessionSlot) -> Vec<Unsent> {
         let state = &mut self.sessions[session].session;
         if !state.has_windows() || state.kind() != SessionKind::Client {
-            return;
+            return Vec::new();
         }
-        for job in state.take_bound_jobs() {
-            let reason = "session-ended: its worker held it at QoS 2".to_owned();
-            self.set_job_aside(session, &job, reason);
-        }
+        let mut jobs = state.take_bound_jobs();
+        let reason = "session-ended: its worker held it at QoS 2";
+        jobs.retain(|job| !self.set_job_aside(session, job, reason));
+        jobs
     }
 
-    /// Sets a job aside that no connected member of its ordered group may get, so that its key goes on. Returns false if it stays.
+    /// Sets a job aside that no connected member may get. Returns false if it stays.
     #[cold]
     pub(super) fn set_declined_aside(&mut self, filter: &str, waiting: Waiting) -> bool {
+        let message = self.message_of(waiting);
+        if !message.is_some_and(|message| self.has_room_for_letter(filter, &message)) {
+            return false;
+        }
         let Some(lent) = self.take_waiting(waiting) else {
             return false;
         };
         let reason = "declined: no connected worker may read it, or it is too large for them";
         let message = Job::of_entry(lent.message.message.as_ref(), &[]).message;
-        self.write_letter(filter, &message, String::new(), reason.to_owned());
+        self.write_letter(filter, &message, String::new(), reason);
         self.remove_moved(&lent);
         true
     }
 
-    /// Stores a job that has been taken from `member`. Call this before the member's changes are recorded, so that no commit has
-    /// the removal without the letter.
-    pub(super) fn set_job_aside(&mut self, member: SessionSlot, job: &Unsent, reason: String) {
-        let client_id = namespace::split_id(self.sessions[member].session.client_id()).1;
-        let group = job.group.as_deref().unwrap_or_default();
-        match self.write_letter(group, &job.message.as_ref(), client_id.to_owned(), reason) {
-            Some(spool) if job.receipt != Receipt::default() => {
-                self.await_spools(Claim::Of(spool), vec![Waiter::Receipt(job.receipt)]);
-            }
-            _ => self.receipt_done(job.receipt),
+    /// Stores a job of `member`, or returns false if there is no room. Call this before the job's removal from the member is
+    /// recorded, so that no commit has the removal without the letter.
+    pub(super) fn set_job_aside(
+        &mut self,
+        member: SessionSlot,
+        job: &Unsent,
+        reason: &str,
+    ) -> bool {
+        let (group, message) = (
+            job.group.as_deref().unwrap_or_default(),
+            job.message.as_ref(),
+        );
+        if !self.has_room_for_letter(group, &message) {
+            return false;
         }
+        let client_id = namespace::split_id(self.sessions[member].session.client_id()).1;
+        let spool = self.write_letter(group, &message, client_id.to_owned(), reason);
+        if job.receipt != Receipt::default() {
+            self.await_spools(Claim::Of(spool), vec![Waiter::Receipt(job.receipt)]);
+        }
+        true
     }
 
-    /// Returns the letter's spool; `None` if the letter is dropped.
+    fn has_room_for_letter(&self, group: &str, message: &MessageRef<'_>) -> bool {
+        let output = self.node.outputs().get(OutputKind::DeadLetters.name());
+        let lane = lane_of(&output, group, message.topic.as_str());
+        let room = self.node.outputs().letter_room(&lane.name);
+        room.takes(message.size() as u64)
+    }
+
+    /// Returns the letter's spool.
     fn write_letter(
         &mut self,
         group: &str,
         message: &MessageRef<'_>,
         client_id: String,
-        reason: String,
-    ) -> Option<SessionSlot> {
+        reason: &str,
+    ) -> SessionSlot {
         let output = self.node.outputs().get(OutputKind::DeadLetters.name());
         let lane = lane_of(&output, group, message.topic.as_str());
-        let room = self.node.outputs().letter_room(&lane.name);
-        if !room.takes(message.size() as u64) {
-            output.count_dropped(1);
-            return None;
-        }
         if self.outputs.logs_letter(self.now.mono_ms) {
             let shown = namespace::written(None, group);
-            log::warn!(group = &*shown, reason = reason.as_str(); "a shared group's job becomes a dead letter; corqtt ctl dead-letters lists them");
+            log::warn!(group = &*shown, reason = reason; "a shared group's job becomes a dead letter; corqtt ctl dead-letters lists them");
         }
         let letter = DeadLetter {
             at_ms: self.now.wall_ms,
-            reason,
+            reason: reason.to_owned(),
             content: Content::Job {
                 group: group.to_owned(),
                 topic: message.topic.as_str().to_owned(),
@@ -115,7 +155,7 @@ impl Shard {
         self.append(spool, id, borrowed(&list_message(&letter.encode())));
         self.measure_outputs();
         self.budget.spend(1);
-        Some(spool)
+        spool
     }
 
     /// Gives a dead letter to its group alone, and answers when a publisher would get its PUBACK. `Outcome::NotHere`: the group

@@ -74,12 +74,7 @@ impl Shard {
     pub(super) fn handle_status(&mut self, group: &mut Group, from: Place, status: Status) {
         let (channel, is_peer) = (status.channel, self.config.is_node(from.stream));
         let settled = match &mut group.order.owner {
-            Some(owner) => {
-                if !status.done.is_empty() {
-                    owner.declined.handle_success(self.now.mono_ms);
-                }
-                owner.handle_status(from, is_peer, status)
-            }
+            Some(owner) => owner.handle_status(from, is_peer, status),
             None => Settled {
                 is_unknown: true,
                 ..Settled::default()
@@ -165,32 +160,17 @@ impl Shard {
                 match buckets.contains(bucket) || buckets.contains(ANY_BUCKET) {
                     true => later.extend(
                         self.take_waiting(waiting)
-                            .map(|lent| (lent, waiting.record, bucket)),
+                            .map(|lent| (lent, waiting.record)),
                     ),
                     false => position += 1,
                 }
             }
         }
-        // a probe goes behind the jobs that it was to test
-        let mut probed = BucketSet::EMPTY;
-        let probes = returned.iter().filter(|job| job.is_probe);
-        probes.for_each(|job| probed.insert(job.bucket));
-        let was_probed = |(_, record, bucket): &mut (Lent, JobRecord, u16)| {
-            probed.contains(*bucket) && record.attempts.lacks_evidence()
-        };
-        for (lent, record, _) in later.extract_if(.., was_probed) {
-            self.append_to_front(group, at, &lent, record);
-        }
-        let count_max = self.config.mqtt.groups.attempts_max_of(&group.filter);
-        for job in returned {
-            let Returned { lent, record, .. } = job;
-            if !job.is_probe && record.attempts.needs_probe(count_max) {
-                owner.handle_stuck(job.bucket, record.attempts.count());
-            }
+        for Returned { lent, record, .. } in returned {
             self.append_to_front(group, at, &lent, record);
             self.groups.handle_settled(lent.segment, false);
         }
-        for (lent, record, _) in later {
+        for (lent, record) in later {
             self.append_to_front(group, at, &lent, record);
         }
     }
@@ -298,13 +278,6 @@ impl Shard {
             if is_next && self.budget.is_spent() {
                 return Scan::Ended(Pass::Interrupted);
             }
-            if is_next
-                && waiting.record.attempts.lacks_evidence()
-                && owner.awaits_probe(bucket, self.now.mono_ms)
-            {
-                position += 1;
-                continue;
-            }
             if is_next && self.offer_job(group, (&mut *owner, &mut *free_seats), (waiting, bucket))
             {
                 continue;
@@ -340,9 +313,7 @@ impl Shard {
         let mut seat = owner.seat_for(bucket, waiting.record.declines);
         let is_declined = seat.is_none();
         if is_declined {
-            let settings = &self.config.mqtt.groups;
-            let patience_ms = (settings.attempts_max_of(&group.filter) > 0)
-                .then(|| settings.long_hold_secs(&group.filter).0 * 1000);
+            let patience_ms = self.config.mqtt.groups.decline_timeout_ms(&group.filter);
             match owner.declined.judge(bucket, patience_ms, self.now.mono_ms) {
                 Verdict::Retry => (seat, waiting.record.declines) = (owner.seat_for(bucket, 0), 0),
                 Verdict::SetAside => return self.set_declined_aside(&group.filter, waiting),

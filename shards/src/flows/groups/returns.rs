@@ -154,8 +154,8 @@ impl Shard {
                 continue;
             }
             record.ticket = 0;
-            // other jobs have to go first, to show whether this one is at fault
-            let kind = match !is_ordered && record.attempts.lacks_evidence() {
+            // a job that crashes its worker must not hold up the others
+            let kind = match !is_ordered && record.has_failed_alone() {
                 true => Kind::Main,
                 false => Kind::Head,
             };

@@ -173,7 +173,6 @@ impl Shard {
             || is_founding
             || pending.is_some()
             || has_loans
-            || self.has_suspect(&group)
             || !group.remotes.all().is_empty()
             || self.asks_for_reports(&group);
         let tick_ms = ticks.then_some(now_ms + TICK_MS);
@@ -233,13 +232,14 @@ impl Shard {
         if group.members.online_total() == 0 {
             return None;
         }
-        if group.times.retry_ms() <= now_ms {
+        let patience_ms = self.config.mqtt.groups.decline_timeout_ms(&group.filter);
+        if group.times.retry_ms(patience_ms) <= now_ms {
             group.times.handle_retried(now_ms);
             group.segments.retry_declined();
             if let Some(owner) = &mut group.order.owner {
                 owner.declined.retry_all();
             }
         }
-        Some(group.times.retry_ms())
+        Some(group.times.retry_ms(patience_ms))
     }
 }

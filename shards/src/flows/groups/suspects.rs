@@ -7,17 +7,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use corqtt_session::Attempts;
-
 use super::lend::Waiting;
 use crate::groups::group::{Group, Member};
-use crate::groups::job::JobRecord;
 use crate::groups::signal::Loan;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
-/// A member that has done nothing yet gets a suspect without evidence only after this long, so that other jobs can provide that.
-const TRIAL_MS: u64 = 1000;
+/// For this long after a member has connected, a job that has failed alone lets those of other keys go first.
+const YIELD_MS: u64 = 1000;
 
 /// Whether a member with room can be sent a suspect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,25 +28,9 @@ pub(super) enum Readiness {
 
 impl Shard {
     /// Sets the member apart, unless it is unfit.
-    pub(super) fn readiness(
-        &mut self,
-        member: Member,
-        filter: &Arc<str>,
-        attempts: Attempts,
-    ) -> Readiness {
+    pub(super) fn readiness(&mut self, member: Member, filter: &Arc<str>) -> Readiness {
         let (session, now) = (member.session, self.now);
         let entry = &self.sessions[session];
-        let window = entry.session.window(filter);
-        if attempts.lacks_evidence() && window.is_none_or(|window| window.done() == 0) {
-            let since_ms = window.map_or(now.wall_ms, |window| window.since_ms());
-            let is_idle = !self.holds_messages(session, filter);
-            if !is_idle || since_ms + TRIAL_MS > now.wall_ms {
-                self.groups
-                    .successes_mut()
-                    .await_trial(now.mono_ms + TRIAL_MS);
-                return Readiness::Unfit;
-            }
-        }
         let readiness = match (
             self.is_busy(session, filter),
             entry.session.apart_since_ms(),
@@ -73,11 +54,11 @@ impl Shard {
         loan: &Loan,
         queue: &VecDeque<Loan>,
     ) -> bool {
-        let (own, window) = (loan.record.attempts, self.window_of(member.session, filter));
-        let is_new = window.is_none_or(|it| it.since_ms() + TRIAL_MS > self.now.wall_ms);
-        queue.iter().any(|other| {
-            let attempts = other.record.attempts;
-            (is_new || attempts.lacks_evidence()) && attempts.count() < own.count()
+        let window = self.window_of(member.session, filter);
+        let is_new = window.is_none_or(|it| it.since_ms() + YIELD_MS > self.now.wall_ms);
+        let mut others = queue.iter().map(|other| other.record);
+        others.any(|other| {
+            (is_new || other.has_failed_alone()) && other.attempts < loan.record.attempts
         })
     }
 
@@ -87,7 +68,6 @@ impl Shard {
         &mut self,
         group: &mut Group,
         waiting: Waiting,
-        attempts: Attempts,
         takers: &mut Vec<Member>,
     ) -> bool {
         // the others need not drain if one is empty
@@ -97,7 +77,7 @@ impl Shard {
             let segment = &self.sessions[waiting.segment].session;
             let peeked = segment.peek(waiting.position);
             let readiness = match peeked.is_some_and(|job| self.may_get(member, &job.message)) {
-                true => self.readiness(member, &group.filter, attempts),
+                true => self.readiness(member, &group.filter),
                 false => Readiness::Unfit,
             };
             match readiness {
@@ -110,39 +90,6 @@ impl Shard {
             }
         }
         false
-    }
-
-    /// A QoS 2 job cannot leave a persistent member, and would stand before all others on each connection. It waits for a later
-    /// job once only evidence is missing to set it aside.
-    #[inline]
-    pub(crate) fn withhold_stuck_jobs(&mut self, session: SessionSlot) {
-        let settings = &self.config.mqtt.groups;
-        self.sessions[session].session.withhold_jobs(|filter, ids| {
-            let attempts = JobRecord::of_copy(ids).unwrap_or_default().attempts;
-            attempts.needs_probe(settings.attempts_max_of(filter))
-        });
-    }
-
-    /// Sends the withheld jobs once the member has done another, or has none to do.
-    pub(super) fn release_stuck_jobs(&mut self, session: SessionSlot) {
-        let (entry, now) = (&mut self.sessions[session], self.now);
-        let (state, trial_ms) = (
-            &mut entry.session,
-            entry.activity.connected_at_ms + TRIAL_MS,
-        );
-        if state.withholds_jobs()
-            && (state.last_done_job(now).is_some()
-                || trial_ms <= now.wall_ms && state.held_jobs(now).next().is_none())
-        {
-            state.release_jobs();
-            self.pump(session);
-        }
-    }
-
-    /// Whether time alone may let a suspect go.
-    pub(super) fn has_suspect(&self, group: &Group) -> bool {
-        self.groups.successes().awaits_trial(self.now.mono_ms)
-            && self.count_waiting(group, |_| true) > 0
     }
 
     /// Whether a member that was set apart still gets no job. Ends that state if the member is empty.

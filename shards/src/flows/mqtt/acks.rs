@@ -109,7 +109,7 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn handle_ack(
+    pub(crate) fn handle_ack(
         &mut self,
         slot: ConnectionSlot,
         kind: u8,
@@ -125,10 +125,13 @@ impl Shard {
             PUBREL => "pubrec-sent",
             _ => "pubcomp",
         });
-        match (reason.is_error(), kind) {
+        let goes_on = match (reason.is_error(), kind) {
             (true, PUBACK) => self.handle_refused_job(session, (id, QoS::AtLeastOnce), reason),
             (true, PUBREC) => self.handle_refused_job(session, (id, QoS::ExactlyOnce), reason),
-            _ => {}
+            _ => true,
+        };
+        if !goes_on {
+            return;
         }
         let (state, mut waits) = (&mut self.sessions[session].session, None);
         match kind {
