@@ -26,6 +26,8 @@ pub(crate) struct Borrower {
     last: HashMap<u16, u64>,
     /// By ticket.
     held: HashMap<u32, HeldLoan>,
+    /// By member and bucket: how many of `held`.
+    held_counts: HashMap<u64, HashMap<u16, usize>>,
     held_moved: usize,
     last_ticket: u32,
     pub(crate) pull: Option<Pull>,
@@ -44,6 +46,7 @@ pub(crate) struct Borrower {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeldLoan {
     pub(crate) number: u64,
+    pub(crate) member: u64,
     pub(crate) bucket: u16,
     pub(crate) record: JobRecord,
     /// Counts the PUBACK for a copy; `None` for a job that has moved.
@@ -67,6 +70,7 @@ impl Borrower {
             moved: BTreeMap::new(),
             last: HashMap::default(),
             held: HashMap::default(),
+            held_counts: HashMap::default(),
             held_moved: 0,
             // members may have tickets of earlier channels
             last_ticket: channel as u32,
@@ -144,7 +148,16 @@ impl Borrower {
     pub(crate) fn handle_given(&mut self, ticket: u32, loan: HeldLoan) {
         self.last.insert(loan.bucket, loan.number);
         self.held_moved += usize::from(loan.receipt.is_none());
+        let counts = self.held_counts.entry(loan.member).or_default();
+        *counts.entry(loan.bucket).or_default() += 1;
         self.held.insert(ticket, loan);
+    }
+
+    /// How many jobs of the loan's bucket its member holds, and of how many buckets it holds any.
+    pub(crate) fn count_held(&self, loan: &Loan) -> (usize, usize) {
+        self.held_counts.get(&loan.member).map_or((0, 0), |counts| {
+            (counts.get(&loan.bucket).copied().unwrap_or(0), counts.len())
+        })
     }
 
     /// A loan's job no longer exists, for example because it has expired.
@@ -162,6 +175,15 @@ impl Borrower {
     pub(crate) fn end(&mut self, ticket: u32, returned: Option<JobRecord>) -> Option<HeldLoan> {
         let loan = self.held.remove(&ticket)?;
         self.held_moved -= usize::from(loan.receipt.is_none());
+        if let Some(counts) = self.held_counts.get_mut(&loan.member) {
+            match counts.get_mut(&loan.bucket) {
+                Some(count @ 2..) => *count -= 1,
+                _ => _ = counts.remove(&loan.bucket),
+            }
+            if counts.is_empty() {
+                self.held_counts.remove(&loan.member);
+            }
+        }
         match returned {
             Some(record) => self.give_back(loan.number, loan.bucket, record),
             None => self.next.done.push(loan.number),

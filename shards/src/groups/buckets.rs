@@ -20,6 +20,12 @@ pub(crate) const fn is_ordered(strategy: Strategy) -> bool {
     )
 }
 
+/// Whether several buckets share a member's window.
+#[inline]
+pub(crate) const fn has_keys(strategy: Strategy) -> bool {
+    matches!(strategy, Strategy::HashClient | Strategy::HashTopic)
+}
+
 /// The bucket of a message. Only the low bits of `publisher` count, so a bucket can stand in for that hash.
 pub(crate) fn bucket_of(strategy: Strategy, topic: &str, publisher: u64) -> u16 {
     let key = match strategy {

@@ -3,6 +3,7 @@
 //!
 //! * The open loans of a bucket are all with one member. Time ends none of them.
 //! * Once one of them is back, the bucket gets no further loan until all have ended.
+//! * A bucket gets a further loan only while it has fewer than its member has room for, so it leaves room to the others.
 //! * While jobs may be in unknown places, nothing is lent. An *inquiry* finds them: in its first round every shard waits until
 //!   what it has sent has arrived, and in the second one each says what it has.
 
@@ -12,7 +13,7 @@ use corqtt_codec::QoS;
 use corqtt_topics::{ShardId, Strategy, StreamSet};
 use foldhash::HashMap;
 
-use super::buckets::{ANY_BUCKET, BucketSet, Candidate, Owners};
+use super::buckets::{ANY_BUCKET, BucketSet, Candidate, Owners, has_keys};
 use super::declined::DeclinedKeys;
 use super::job::JobRecord;
 use super::look_ahead::LookAhead;
@@ -83,6 +84,7 @@ struct Channel {
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
     open: u32,
+    buckets: u32,
     bytes: usize,
     /// Those of jobs that have failed alone.
     suspects: u32,
@@ -436,10 +438,22 @@ impl Owner {
         load.copied().unwrap_or_default()
     }
 
-    pub(crate) fn has_room(&self, seat: &Seat) -> bool {
+    /// How many more loans the member can take.
+    fn room_of(&self, seat: &Seat) -> u32 {
         let (Offer { now, ahead, .. }, load) = (seat.offer, self.load_of(seat));
+        let ahead = if load.bytes < AHEAD_BYTES_MAX {
+            ahead
+        } else {
+            0
+        };
         let open = load.open - load.suspects.min(SUSPECTS_MAX);
-        open < now || open < now.saturating_add(ahead) && load.bytes < AHEAD_BYTES_MAX
+        now.saturating_add(ahead).saturating_sub(open)
+    }
+
+    /// Whether the member can take the first loan of a bucket. A window may have shrunk below what a few buckets hold.
+    pub(crate) fn has_room(&self, seat: &Seat) -> bool {
+        self.room_of(seat) > 0
+            || has_keys(self.strategy) && self.load_of(seat).buckets < seat.offer.now
     }
 
     /// The member for a bucket's job that so many have declined; `None` if that is all of them.
@@ -476,7 +490,12 @@ impl Owner {
             [.., ANY_BUCKET] => true,
             foreign => bucket == ANY_BUCKET || foreign.binary_search(&bucket).is_ok(),
         };
-        let is_free = match self.holds.get(&bucket) {
+        let hold = self.holds.get(&bucket);
+        let has_room = match hold.filter(|_| has_keys(self.strategy)) {
+            Some(hold) => hold.open < self.room_of(seat),
+            None => self.has_room(seat),
+        };
+        let is_free = match hold {
             _ if bucket == ANY_BUCKET => self.holds.is_empty(),
             Some(hold) => {
                 hold.holder == (seat.channel, seat.offer.candidate.id)
@@ -486,7 +505,7 @@ impl Owner {
             }
             None => !self.holds.contains_key(&ANY_BUCKET),
         };
-        is_free && self.has_room(seat) && !self.channels.iter().any(is_foreign)
+        is_free && has_room && !self.channels.iter().any(is_foreign)
     }
 
     /// The buckets with an open loan of a job that another segment than this owner's front keeps.
@@ -529,6 +548,7 @@ impl Owner {
         let channel = &mut self.channels[seat.at];
         let load = channel.loads.entry(member).or_default();
         (load.open, load.bytes) = (load.open + 1, load.bytes + bytes);
+        load.buckets += u32::from(hold.open == 1);
         load.suspects += u32::from(record.has_failed_alone());
         let (awaited, batch) = channel.open_batch();
         *awaited = mark.or(*awaited);
@@ -557,15 +577,16 @@ impl Owner {
     fn end_loan(&mut self, at: usize, number: u64, returned: Option<JobRecord>) -> Option<Lent> {
         let loan = self.loans.remove(&number)?;
         let (loads, bucket) = (&mut self.channels[at].loads, loan.bucket);
+        let hold = self.holds.get_mut(&bucket)?;
+        hold.open -= 1;
         match loads.get_mut(&loan.member) {
             Some(load) if load.open > 1 => {
                 (load.open, load.bytes) = (load.open - 1, load.bytes - loan.bytes);
+                load.buckets -= u32::from(hold.open == 0);
                 load.suspects -= u32::from(loan.record.has_failed_alone());
             }
             _ => _ = loads.remove(&loan.member),
         }
-        let hold = self.holds.get_mut(&bucket)?;
-        hold.open -= 1;
         hold.moving.take_if(|moving| *moving == number);
         hold.is_broken |= returned.is_some();
         let done = match (returned, loan.kept) {

@@ -18,6 +18,7 @@ use corqtt_settings::{
     OPTIONAL_VARIABLES, Settings, SettingsError, StorageSync, StorageWay, without_secrets,
 };
 use corqtt_tls as tls;
+use corqtt_topics::Strategy;
 use corqtt_transport::websocket::Origins;
 
 /// What `--check` prints, and its exit code: 0 if no problem is found, else 1. Files and certificates are read; no address
@@ -410,6 +411,12 @@ fn group_notes(settings: &Settings) -> Vec<String> {
     {
         notes.push("a shared group's job becomes a dead letter after max-attempts, or after ack-timeout if no worker may get it, even if no other job succeeds; \
             so an outage that crashes every worker sets jobs aside, unless you write mqtt.shared.max-attempts: 0".to_owned());
+    }
+    for (name, window) in groups.windows.iter().filter(|(_, window)| *window > 1) {
+        let strategy = groups.strategies.get(name).unwrap_or(&groups.strategy);
+        if matches!(strategy, Strategy::HashClient | Strategy::HashTopic) {
+            notes.push(format!("group {name}: one key takes at most half of the window of {window}; a worker that acknowledges only full batches needs a window of two batches"));
+        }
     }
     notes
 }

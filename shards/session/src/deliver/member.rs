@@ -168,14 +168,19 @@ impl Session {
     }
 
     /// The messages of `group` in flight: each one's identifiers, its topic unless only its packet id is left, and whether it
-    /// may go to another member.
+    /// may go to another member. [Forgotten](Self::set_forgotten) jobs are left out.
     pub fn flights_of<'a>(
         &'a self,
         group: &'a str,
     ) -> impl Iterator<Item = (&'a [u32], Option<&'a str>, bool)> {
         let flights = self.outbound.iter().map(|(_, flight)| flight);
+        let has_forgotten = self
+            .memberships
+            .as_ref()
+            .is_some_and(|all| all.conduct.idle_count > 0);
         flights
             .filter(move |flight| flight.extra.group.as_deref() == Some(group))
+            .filter(move |flight| !has_forgotten || flight.step != Step::ReleasedAgain)
             .map(|flight| {
                 let message = flight.message.as_ref();
                 let topic = message.map(|message| message.as_ref().topic.as_str());

@@ -10,7 +10,7 @@ use corqtt_topics::StreamSet;
 use super::dispatch::Pass;
 use super::suspects::Readiness;
 use crate::groups::borrower::{Borrower, HeldLoan};
-use crate::groups::buckets::{BucketSet, Candidate, known_bucket};
+use crate::groups::buckets::{BucketSet, Candidate, has_keys, known_bucket};
 use crate::groups::group::{Group, Member};
 use crate::groups::home::Job;
 use crate::groups::job::JobRecord;
@@ -269,10 +269,21 @@ impl Shard {
                 ..loan.record
             });
         }
-        if self.backlog_room_of(member, &group.filter) == 0
+        let (filter, has_keys) = (&group.filter, has_keys(group.members.strategy));
+        let (of_bucket, buckets) = borrower.count_held(loan);
+        // a window that adapts may have shrunk below what a few buckets hold, so it limits only the number of buckets then
+        let size = self
+            .window_of(member.session, filter)
+            .map_or(0, |window| window.size(self.now.mono_ms));
+        let lifted = (has_keys && buckets < size as usize).then_some(u16::MAX);
+        let fixed = self.config.mqtt.groups.window(filter).or(lifted);
+        if self.backlog_room_within(member, filter, fixed) == 0
             || loan.is_moved && !self.may_change_backlog()
         {
             return Verdict::Wait;
+        }
+        if has_keys && of_bucket > 0 && of_bucket >= self.room_of(member, filter) {
+            return Verdict::PassOver;
         }
         if !loan.record.is_suspect() {
             return Verdict::Give;
@@ -313,6 +324,7 @@ impl Shard {
         };
         let mut held = HeldLoan {
             number: loan.number,
+            member: loan.member,
             bucket: loan.bucket,
             record: loan.record,
             receipt: None,

@@ -28,13 +28,18 @@ impl Shard {
     /// How many messages of the group the member can be sent now.
     #[inline(always)]
     pub(super) fn room_of(&mut self, member: Member, filter: &Arc<str>) -> usize {
+        self.room_within(member, filter, self.config.mqtt.groups.window(filter))
+    }
+
+    /// `fixed` replaces the window that adapts.
+    #[inline(always)]
+    fn room_within(&mut self, member: Member, filter: &Arc<str>, fixed: Option<u16>) -> usize {
         let (session, limits) = (member.session, self.limits.session());
         let entry = &mut self.sessions[session];
         let slot = entry.connection;
         let Some(connection) = self.connections.get(slot) else {
             return 0;
         };
-        let fixed = self.config.mqtt.groups.window(filter);
         let room = entry.session.room(filter, fixed, limits, self.now);
         let out = connection.out.as_deref();
         let room = match member.acknowledges() {
@@ -57,7 +62,16 @@ impl Shard {
 
     /// As [`Self::room_of`], for messages that have waited. Those follow the member's SUBACK.
     pub(super) fn backlog_room_of(&mut self, member: Member, filter: &Arc<str>) -> usize {
-        let room = self.room_of(member, filter);
+        self.backlog_room_within(member, filter, self.config.mqtt.groups.window(filter))
+    }
+
+    pub(super) fn backlog_room_within(
+        &mut self,
+        member: Member,
+        filter: &Arc<str>,
+        fixed: Option<u16>,
+    ) -> usize {
+        let room = self.room_within(member, filter, fixed);
         let entry = &self.sessions[member.session];
         let awaits_commit =
             self.persistence.pager().job_copies().is_full() && entry.session.is_durable();

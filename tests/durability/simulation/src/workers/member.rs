@@ -119,6 +119,12 @@ impl Member {
         self.held().count() + self.unreleased.len()
     }
 
+    /// The numbers of those jobs.
+    pub(super) fn unfinished_jobs(&self) -> impl Iterator<Item = usize> {
+        let held = self.held().map(|held| held.job);
+        held.chain(self.unreleased.values().copied())
+    }
+
     pub(super) fn departures_ms(&self) -> &[u64] {
         &self.departures_ms
     }

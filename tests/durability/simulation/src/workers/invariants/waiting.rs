@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use corqtt_topics::Strategy;
+
 use super::super::group::{Group, Lifetime};
 use super::super::health::Health;
 use super::super::member::{Member, NOTICED_MS};
@@ -105,6 +107,10 @@ impl Moment<'_> {
                 && other.sent_ms > settled_ms
                 && !other.arrivals.is_empty()
         })?;
-        members().find(|owner| owner.number == sent.arrivals[0].member && self.is_idle(owner))
+        let owner = members().find(|owner| owner.number == sent.arrivals[0].member)?;
+        // one of several keys takes only a part of the window
+        let has_its_part = self.group.strategy != Strategy::Sticky
+            && (owner.unfinished_jobs()).any(|held| self.record.jobs[held].key == job.key);
+        (self.is_idle(owner) && !has_its_part).then_some(owner)
     }
 }
