@@ -175,6 +175,13 @@ impl Frozen {
         answer.try_recv().expect("the shard keeps the probe")
     }
 
+    /// Hands a group's dead letter to the first shard. `None`: the shard has not answered.
+    pub(super) fn resend_job(&mut self, filter: &str, job: Message) -> Option<Outcome> {
+        let mut answer = self.shards[0].send(|to| Probe::ResendJob(filter.into(), job, to));
+        self.settle();
+        answer.try_recv().expect("the shard keeps the probe")
+    }
+
     /// Checks that the client has no packet to read: the answer to a ping comes first.
     pub(super) fn expect_silence(&mut self, client: &mut Client) {
         self.send(client, &[0xC0, 0]);

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corqtt_port::store::Op;
 use corqtt_session::Change;
+use corqtt_shards::DeclaredGroup;
+use corqtt_topics::Strategy;
 
 use super::frozen::Frozen;
 use super::*;
@@ -85,6 +87,29 @@ fn a_message_that_goes_to_a_member_on_another_shard_is_always_stored_and_at_qos_
             }
             assert!(places[places.len() - 1].values().all(|count| *count == 1));
         });
+    }
+}
+
+#[test]
+fn a_declared_group_takes_a_dead_letter_before_it_has_a_route() {
+    for strategy in [Strategy::RoundRobin, Strategy::Sticky] {
+        let declare = |config: &mut Config| {
+            config.mqtt.groups.strategy = strategy;
+            config.mqtt.groups.declared = vec![DeclaredGroup::new("g", "t", None)];
+        };
+        let test = |broker: &mut Frozen| {
+            let job = Message {
+                topic: "t".into(),
+                qos: QoS::AtLeastOnce,
+                payload: vec![7].into(),
+                ..Message::placeholder()
+            };
+            assert_eq!(broker.resend_job(GROUP, job), Some(Outcome::Done));
+            let mut worker = broker.subscriber("worker", GROUP, 1);
+            wait(broker, 2000);
+            assert_eq!(next_job(&mut worker).1, 7);
+        };
+        Frozen::run_equipped(2, declare, |_| {}, test);
     }
 }
 

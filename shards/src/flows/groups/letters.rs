@@ -14,6 +14,8 @@ use super::lend::Waiting;
 use crate::caller::{Outcome, ReplyTo, reply};
 use crate::flows::route::answers::Answers;
 use crate::groups::home::Job;
+use crate::groups::job::JobRecord;
+use crate::groups::segments::Kind;
 use crate::outputs::letter::{Content, DeadLetter, GROUP_SOURCE, list_of, source_of_group};
 use crate::outputs::sessions::{Claim, Intake};
 use crate::outputs::{Lane, Layout, Output, OutputKind, list_message};
@@ -176,7 +178,23 @@ impl Shard {
         if !self.route_to_home(filter, outgoing, publisher, &mut routed)
             && !self.deliver_to_group(filter, outgoing, publisher, &[], all, &mut routed)
         {
-            return reply(reply_to, Outcome::NotHere);
+            // a declared group has no route just after a start or a reload
+            self.try_to_turn_groups_on();
+            self.declare_groups();
+            if !self.groups.is_declared(filter) || !self.keeps_backlog(true) {
+                return reply(reply_to, Outcome::NotHere);
+            }
+            let kind = match self.is_ordered_group(filter) {
+                true => Kind::Pending,
+                false => Kind::Main,
+            };
+            self.enqueue(
+                filter,
+                (kind, true),
+                JobRecord::new(self.now),
+                outgoing,
+                &mut routed,
+            );
         }
         routed.require_commit();
         let ticket = self.begin_order(reply_to, None);
