@@ -27,6 +27,8 @@ impl ProtocolLevel {
     pub const SHARED_ROLES: Self = Self(11);
     /// A user's record may have an old password.
     pub const OLD_PASSWORDS: Self = Self(11);
+    /// A session is handed over with the messages of its QoS 2 jobs that have had their PUBREC.
+    pub(crate) const RELEASED_JOBS: Self = Self(11);
 }
 
 /// The levels that have changed the state machine. They stay for good, because a stored log replays under the rules of its time.

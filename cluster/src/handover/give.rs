@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::bypass::Moment;
 use super::{AT_ONCE, HandOverError, HandOvers, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
+use crate::level::ProtocolLevel;
 
 /// The size of the pages in which a session's filters and copy are sent. It is small because Raft's requests share the link.
 const PAGE_BYTES: usize = 256 << 10;
@@ -182,7 +183,7 @@ impl HandOvers {
             .await_arrival_or_bypass(&awaited, running, cut, frozen_at)
             .await?;
         loop {
-            if let Reply::Copy(copy) = self
+            if let Reply::Copy(mut copy) = self
                 .request_step(client_id, began, Step::Copy { cut, is_whole })
                 .await?
             {
@@ -190,6 +191,10 @@ impl HandOvers {
                     sleep(ROOM_PERIOD).await;
                 }
                 let has_queue = self.range_bytes(client_id, began).await? > 0;
+                if self.proposer.protocol_level() < ProtocolLevel::RELEASED_JOBS {
+                    let released = copy.messages.iter_mut().filter(|each| each.is_released);
+                    released.for_each(|each| each.message = None);
+                }
                 let copy = encode_session(&copy, self.holder.calendar.now_ms());
                 return self.first_page(began, client_id, copy, has_queue);
             }

@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The encoding of a session in a hand-over: a version byte, then postcard. Expiry times are sent as remaining durations.
+//!
+//! From protocol level 11 on, the messages of the jobs that have had their PUBREC follow the session, if there are any.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
 
@@ -38,7 +40,7 @@ pub fn decode_filters(bytes: &[u8]) -> Result<Vec<Filter>, InvalidWire> {
 #[must_use]
 pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
     let (will, messages) = (copy.will.as_ref(), copy.messages.iter());
-    encode(&SessionFields {
+    let fields = SessionFields {
         username: copy.terms.username.as_deref(),
         version: copy.terms.version as u8,
         expiry_secs: copy.terms.expiry_secs,
@@ -48,7 +50,18 @@ pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
             .map(|each| TransferredFields::new(each, now_ms))
             .collect(),
         received: copy.received.iter().map(|id| id.0).collect(),
-    })
+    };
+    let released = copy.messages.iter().filter(|each| each.is_released);
+    let jobs = ReleasedJobs::from_iter(released.filter_map(|each| {
+        Some((
+            each.packet_id?.0,
+            MessageFields::new(each.message.as_deref()?, now_ms),
+        ))
+    }));
+    match jobs.is_empty() {
+        true => encode(&fields),
+        false => encode(&(fields, jobs)),
+    }
 }
 
 /// Decodes a session. `now_ms` is the new holder's calendar time.
@@ -56,8 +69,10 @@ pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
 /// # Errors
 /// The bytes are not what [`encode_session`] writes.
 pub fn decode_session(bytes: &[u8], now_ms: u64) -> Result<SessionCopy, InvalidWire> {
-    let fields: SessionFields<'_> = decode(bytes, VERSION, InvalidWire::Session)?;
-    fields.copy(now_ms).ok_or(InvalidWire::Session)
+    let (fields, jobs): (SessionFields<'_>, _) = decode(bytes, VERSION, InvalidWire::Session)
+        .map(|fields| (fields, ReleasedJobs::new()))
+        .or_else(|_| decode(bytes, VERSION, InvalidWire::Session))?;
+    fields.copy(&jobs, now_ms).ok_or(InvalidWire::Session)
 }
 
 /// Encodes a page of a session's queue. `now_ms` is the old holder's calendar time.
@@ -144,8 +159,11 @@ struct SessionFields<'a> {
     received: Vec<NonZeroU16>,
 }
 
+/// By packet id.
+type ReleasedJobs<'a> = BTreeMap<NonZeroU16, MessageFields<'a>>;
+
 impl SessionFields<'_> {
-    fn copy(self, now_ms: u64) -> Option<SessionCopy> {
+    fn copy(self, jobs: &ReleasedJobs<'_>, now_ms: u64) -> Option<SessionCopy> {
         let in_flight = self.messages.iter().filter_map(|each| each.packet_id);
         if !are_distinct(in_flight) || !are_distinct(self.received.iter().copied()) {
             return None;
@@ -154,10 +172,14 @@ impl SessionFields<'_> {
         let will = self
             .will
             .map(|(will, delay_secs)| decode_will(&will, delay_secs));
-        let messages = self
-            .messages
-            .into_iter()
-            .map(|each| each.transferred(now_ms));
+        let messages = self.messages.into_iter().map(|fields| {
+            let job = fields.packet_id.and_then(|id| jobs.get(&id));
+            let mut moved = fields.transferred(now_ms)?;
+            if let Some(job) = job {
+                moved.message = Some(Arc::new(job.message(now_ms)?));
+            }
+            Some(moved)
+        });
         Some(SessionCopy {
             terms: Terms {
                 username: self.username.map(Into::into),
@@ -191,7 +213,7 @@ struct TransferredFields<'a> {
 
 impl<'a> TransferredFields<'a> {
     fn new(queued: &'a TransferredMessage, now_ms: u64) -> Self {
-        let message = queued.message.as_deref();
+        let message = queued.message.as_deref().filter(|_| !queued.is_released);
         Self {
             seq: queued.seq,
             message: message.map(|message| MessageFields::new(message, now_ms)),
@@ -211,6 +233,7 @@ impl<'a> TransferredFields<'a> {
         };
         Some(TransferredMessage {
             seq: Some(self.seq).filter(|seq| *seq < SEQ_MAX)?,
+            is_released: message.is_none(),
             message,
             delivery: Delivery {
                 qos: QoS::from_bits(self.qos).filter(|qos| *qos > QoS::AtMostOnce)?,
@@ -283,11 +306,13 @@ mod tests {
             message: None,
             delivery,
             packet_id: PacketId::new(9),
+            is_released: true,
         };
         let queued = TransferredMessage {
             seq: 2,
             message: Some(Arc::new(message)),
             packet_id: None,
+            is_released: false,
             ..released.clone()
         };
         SessionCopy {
@@ -307,6 +332,15 @@ mod tests {
     fn a_message_keeps_the_time_that_it_had_left_whatever_the_clocks_say() {
         let bytes = encode_session(&copy(1_500), 1_000);
         assert_eq!(decode_session(&bytes, 90_000), Ok(copy(90_500)));
+    }
+
+    #[test]
+    fn the_message_of_a_released_job_follows_the_form_of_level_10() {
+        let (without, mut with) = (copy(1), copy(1));
+        with.messages[0].message = with.messages[1].message.clone();
+        let bytes = encode_session(&with, 0);
+        assert!(bytes.starts_with(&encode_session(&without, 0)));
+        assert_eq!(decode_session(&bytes, 0), Ok(with));
     }
 
     #[test]

@@ -35,8 +35,8 @@ pub enum Change {
         /// Chosen by the broker.
         packet_id: PacketId,
     },
-    /// Only the message's packet id is still needed: PUBREC came, or a QoS 2 redelivery was dropped as too large or
-    /// forbidden.
+    /// PUBREC came, or a QoS 2 redelivery was dropped as too large or forbidden. Only the packet id is still needed, unless the
+    /// message is a shared group's.
     Released { seq: u64 },
     /// The message has left the session: acknowledged, expired, dropped, or given to another member of its shared group.
     Dequeued { seq: u64 },

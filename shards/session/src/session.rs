@@ -682,11 +682,12 @@ impl Session {
         }
     }
 
-    /// Restores that an in-flight message has had its PUBREC, so only its packet id is left.
+    /// Restores that an in-flight message has had its PUBREC. Only a shared group's job keeps its message.
     pub fn restore_released(&mut self, id: PacketId) {
         if let Some(flight) = self.outbound.get_mut(id) {
             self.inflight_bytes -= flight.size();
             flight.release();
+            self.inflight_bytes += flight.size();
         }
     }
 

@@ -14,11 +14,13 @@ use crate::{Delivery, Held, Session};
 pub struct TransferredMessage {
     /// The message's sequence number in its session, from 1; 0 if a durable session does not store the message.
     pub seq: u64,
-    /// `None`: PUBREC came, and only the packet id is left.
+    /// `None`: only the packet id is left. After PUBREC, only a shared group's job keeps its message.
     pub message: Option<Arc<Message>>,
     pub delivery: Delivery,
     /// `None`: the message is still in the queue.
     pub packet_id: Option<PacketId>,
+    /// PUBREC came, so only PUBREL is sent again.
+    pub is_released: bool,
 }
 
 impl TransferredMessage {
@@ -74,8 +76,9 @@ impl Session {
             message,
             delivery,
             packet_id,
+            is_released,
         } = transferred;
-        let released = packet_id.filter(|_| message.is_none());
+        let released = packet_id.filter(|_| is_released);
         let message = message.unwrap_or_else(|| Arc::new(Message::placeholder()));
         self.restore_message(seq, Held::shared(message), delivery, packet_id);
         if let Some(id) = released {

@@ -98,6 +98,7 @@ impl OrphanedQueues {
         let messages = loaded.into_iter().flat_map(|loaded| loaded.messages);
         let messages = messages.map(|stored| TransferredMessage {
             seq: stored.seq,
+            is_released: stored.is_released(),
             message: stored.message,
             delivery: stored.delivery,
             packet_id: stored.flight.map(|flight| flight.packet_id),

@@ -119,7 +119,7 @@ impl<'a> QueueRestore<'a> {
 /// The changes that restore a message.
 fn changes(stored: StoredMessage) -> impl Iterator<Item = Change> {
     let seq = stored.seq;
-    let released = stored.message.is_none().then_some(Change::Released { seq });
+    let released = stored.is_released().then_some(Change::Released { seq });
     let (id, message) = match stored.message {
         Some(message) => (stored.id, message),
         None => (Default::default(), Arc::new(Message::placeholder())),

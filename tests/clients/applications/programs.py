@@ -29,6 +29,10 @@ def paho_java(port, *arguments):
     return java("Paho", port, *arguments)
 
 
+def paho_java_worker(port, *arguments):
+    return java("PahoWorker", port, *arguments)
+
+
 def paho_python(port, *arguments):
     return [sys.executable, SOURCES / "paho_python.py", port, *arguments]
 

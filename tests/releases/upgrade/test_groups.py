@@ -5,11 +5,13 @@ import contextlib
 
 import pytest
 
+from harness import V5
 from harness.releases.upgrade import await_new_level
 from harness.sessions import ADOPTION_SECONDS
 from harness.site import Site
 from harness.traffic.crew import Crew
 from harness.traffic.ordered import GROUPS, SETTINGS, assert_in_order, key
+from harness.wire import PUBCOMP, PUBREC, PUBREL, ack, opened, persistent
 
 pytestmark = pytest.mark.full
 
@@ -51,6 +53,27 @@ def test_an_ordered_backlog_of_the_older_release_outlasts_an_upgrade_of_all_node
     site.cluster.await_ready()
     source.publish(20, via=[source.publisher()], qos=qos, key=key)
     work_off(site, crews, source, qos)
+
+
+def test_a_qos_2_job_that_awaits_its_pubcomp_moves_between_the_releases(stack, tmp_path, previous):
+    site = stack.enter_context(contextlib.closing(Site(tmp_path, 3, program=previous)))
+    site.cluster.settings["program"] = None
+    site.nodes[0].stop()
+    site.cluster.bring_back(0)
+    site.cluster.await_ready()
+    crew = stack.enter_context(contextlib.closing(Crew(site.nodes)))
+    worker = opened(site.nodes[0], V5, "worker", **persistent(V5))[0]
+    worker.subscribe(crew.filter, 2)
+    crew.publish(1, qos=2)
+    packet_id = worker.expect_message(acknowledge=False).pid
+    worker.send(ack(PUBREC, packet_id))
+    for place in (1, 0, 2, 0):
+        assert worker.expect(PUBREL).pid == packet_id
+        worker.close()
+        worker = opened(site.nodes[place], V5, "worker", **persistent(V5))[0]
+    worker.send(ack(PUBCOMP, worker.expect(PUBREL).pid))
+    (number,) = crew.publish(1, qos=2)
+    assert int(worker.expect_message().payload) == number
 
 
 def work_off(site, crews, source, qos):

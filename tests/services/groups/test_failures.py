@@ -197,21 +197,19 @@ def test_a_job_that_hangs_its_worker_again_holds_up_no_other_key(start: Start) -
 def test_a_fatal_qos_2_job_of_a_persistent_worker_is_set_aside(start: Start, strategy: str, windows: dict[str, int]) -> None:
     """The worker does a job before PUBREC, as paho for Go does."""
     site = start(DECLARED | {"max-attempts": 5, "strategy": strategy, "windows": windows})
-    crew, done, crashes, is_over = site.crew, set(), 0, False
+    crew, done, crashes = site.crew, set(), 0
     worker = opened(site.nodes[0], V5, "bound", **persistent(V5))[0]
     worker.subscribe(crew.filter, 2)
     crew.publish(20, via=[crew.publisher()], qos=2)
-    fatal_id = None
-    while len(done) < 19 or not is_over:
+    while len(done) < 19 or crashes < 5:
         packet = worker.receive()
         if packet.kind != PUBLISH:
-            is_over |= packet.pid == fatal_id
             worker.send(ack(PUBCOMP, packet.pid))
         elif (number := int(packet.payload)) != 5:
             done.add(number)
             worker.send(ack(PUBREC, packet.pid))
         else:
-            fatal_id, crashes = packet.pid, crashes + 1
+            crashes += 1
             assert crashes < 10
             worker.close()
             worker = opened(site.nodes[crashes % len(site.nodes)], V5, "bound", **persistent(V5))[0]
@@ -245,22 +243,26 @@ def test_a_qos_2_job_keeps_its_attempts_and_its_place_through_a_restart(start: S
     worker.subscribe(crew.filter, 2)
     crew.publish(3, via=[crew.publisher()], qos=2)
 
-    def receive_all() -> list[tuple[int, int]]:
-        jobs = [worker.expect_message(acknowledge=False) for _ in range(3)]
+    def receive(count: int) -> list[tuple[int, int]]:
+        jobs = [worker.expect_message(acknowledge=False) for _ in range(count)]
+        worker.expect_alive()
         return [(int(job.payload), job.pid) for job in jobs]
 
-    held = receive_all()
-    for _ in range(4):
+    held = receive(3)
+    for count in (3, 1, 1, 1):
         worker.close()
         # CONNACK follows the commit of the attempt
         worker = opened(site.nodes[0], V5, **session)[0]
-        assert receive_all() == held
+        assert receive(count) == held[:count]
     site.restart("kill")
     reopen(site)
     worker = opened(site.nodes[0], V5, **session)[0]
-    assert receive_all() == held
+    assert receive(1) == held[:1]
     worker.close()
     until(lambda: said(site, "why", "bound"), lambda text: "attempt 5 at" in text, "the count goes on")
+    worker = opened(site.nodes[0], V5, **session)[0]
+    jobs = [worker.expect_message() for _ in held]
+    assert [(int(job.payload), job.pid) for job in jobs] == held
 
 
 @pytest.mark.parametrize(("qos", "kind"), [(1, PUBACK), (2, PUBREC)])

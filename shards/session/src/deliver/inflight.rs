@@ -30,7 +30,7 @@ pub(crate) struct Flight {
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) step: Step,
-    /// The low half of the monotonic time at which PUBLISH was last sent (ms).
+    /// The low half of the monotonic time at which PUBLISH, or a resumed job's PUBREL, was last sent (ms).
     pub(super) sent_ms: u32,
     /// See [`Session::set_transferred`].
     pub(super) is_transferred: bool,
@@ -87,6 +87,11 @@ impl Step {
         !matches!(self, Self::Committing | Self::FirstDue | Self::Freeing)
     }
 
+    /// Whether this connection has been sent the PUBLISH or the PUBREL, and PUBACK or PUBCOMP has not come.
+    pub(super) const fn awaits_client(self) -> bool {
+        self.counts() || matches!(self, Self::ReleasedAgain)
+    }
+
     pub(super) const fn has_pubrec(self) -> bool {
         self.is_released() || matches!(self, Self::Releasing | Self::ReleasingAgain | Self::Freeing)
     }
@@ -109,10 +114,11 @@ impl Flight {
         TransferredMessage {
             seq: self.seq,
             message: (self.message.as_ref())
-                .filter(|_| !self.step.has_pubrec())
+                .filter(|_| !self.step.has_pubrec() || self.is_shared())
                 .map(Held::to_shared),
             delivery: self.extra.delivery(self.qos, self.retain),
             packet_id: Some(id),
+            is_released: self.step.has_pubrec() || self.message.is_none(),
         }
     }
 
@@ -144,7 +150,10 @@ impl Flight {
 
     /// Marks a restored message as having had its PUBREC, so that only PUBREL is resent.
     pub(crate) fn release(&mut self) {
-        self.message = None;
+        let is_shared = self.is_shared();
+        // a node of release 0.7.0 hands a job over without its message
+        self.message
+            .take_if(|message| !is_shared || super::jobs::is_placeholder(&message.as_ref()));
         self.step = Step::ReleaseDue;
     }
 
@@ -328,9 +337,11 @@ impl Session {
         let may_resend = self.may_resend(limits);
         // PUBREL does not count against Receive Maximum [MQTT5-3.3.4-10] [MQTT5-4.9.0-3]
         let releases_due = self.releases_due;
+        let awaits_job = self.awaited_flight().is_some();
         let (_, flight) = self.outbound.oldest_of_last(&mut self.resend)?;
         Some(match flight.step {
             Step::Committing => releases_due || self.may_commit(limits),
+            Step::PublishDue | Step::ReleaseDue if awaits_job => false,
             Step::PublishDue | Step::FirstDue => may_resend || releases_due,
             _ => true,
         })
@@ -348,6 +359,7 @@ impl Session {
         now: Now,
     ) -> Option<bool> {
         let may_resend = self.may_resend(limits);
+        let awaits_job = self.awaited_flight().is_some();
         let Some((id, flight)) = self.outbound.oldest_of_last(&mut self.resend) else {
             return Some(false);
         };
@@ -355,10 +367,11 @@ impl Session {
         let may_be_known = !first && flight.qos == QoS::ExactlyOnce;
         match flight.step {
             Step::Committing => return self.send_releases(out),
+            Step::PublishDue | Step::ReleaseDue if awaits_job => return None,
             Step::PublishDue | Step::FirstDue if !may_resend => return self.send_releases(out),
             Step::PublishDue | Step::FirstDue => {}
             Step::ReleaseDue => {
-                flight.step = Step::ReleasedAgain;
+                (flight.step, flight.sent_ms) = (Step::ReleasedAgain, now.mono_ms as u32);
                 self.resend -= 1;
                 let version = self.version;
                 encode_ack(PUBREL, id, ReasonCode::SUCCESS, version, out.bytes_mut());

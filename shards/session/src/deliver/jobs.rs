@@ -14,7 +14,8 @@ use crate::held::HeldIds;
 use crate::journal::Journal;
 use crate::{Now, Receipt, Session};
 
-/// A shared group's message that has been sent on the session's current or last connection, and is not acknowledged.
+/// A shared group's message whose PUBLISH or PUBREL has been sent on the session's current or last connection, and that is not
+/// acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub struct HeldJob<'a> {
     pub packet_id: PacketId,
@@ -23,6 +24,8 @@ pub struct HeldJob<'a> {
     pub ids: &'a [u32],
     /// MQTT lets it go to another member.
     pub may_return: bool,
+    /// This connection has been sent only its PUBREL.
+    pub is_resumed: bool,
     pub held_ms: u64,
     /// A job that was sent later has been acknowledged.
     pub is_overtaken: bool,
@@ -42,10 +45,17 @@ pub(crate) struct Conduct {
     last_done: Option<(u32, u64)>,
     /// See [`Session::set_apart`].
     apart_since_ms: Option<u64>,
+    /// See [`Session::resume_jobs`].
+    resends_singly: bool,
     /// See [`Session::postpone_refusal`].
     refusals: BTreeMap<PacketId, (QoS, ReasonCode)>,
     /// How many jobs in flight take no room in a window; see [`Session::set_forgotten`].
     pub(super) idle_count: u32,
+}
+
+/// Whether the message only stands in for one that is gone.
+pub(super) fn is_placeholder(message: &MessageRef<'_>) -> bool {
+    message.payload.bytes.is_empty() && message.to_message() == Message::placeholder()
 }
 
 fn elapsed_ms(since_ms: u32, now_ms: u64) -> u64 {
@@ -60,10 +70,11 @@ impl Session {
             let held_ms = elapsed_ms(flight.sent_ms, now.mono_ms);
             Some(HeldJob {
                 packet_id,
-                group: (flight.extra.group.as_ref()).filter(|_| flight.step.counts())?,
+                group: (flight.extra.group.as_ref()).filter(|_| flight.step.awaits_client())?,
                 topic: flight.message.as_ref()?.as_ref().topic.as_str(),
                 ids: flight.extra.ids(),
                 may_return: flight.may_return(),
+                is_resumed: flight.step == Step::ReleasedAgain,
                 held_ms,
                 is_overtaken: last_done.is_some_and(|done| done.sent_ms_ago < held_ms),
             })
@@ -100,31 +111,63 @@ impl Session {
         self.memberships.as_ref()?.conduct.apart_since_ms
     }
 
-    /// The QoS 2 jobs of earlier connections that only await their PUBCOMP. A new process of the client may never send that.
-    pub fn resumed_jobs(&self) -> impl Iterator<Item = (PacketId, &str)> {
+    /// Call this before anything is sent on a new connection. If `is_suspect` holds for the identifiers of any job in flight, each
+    /// job is sent again only when the one before is complete, and the member is [set apart](Self::set_apart).
+    pub fn resume_jobs(&mut self, is_suspect: impl Fn(&[u32]) -> bool, now: Now) {
+        let (Some(memberships), Some(flights)) = (&mut self.memberships, self.outbound.if_used())
+        else {
+            return;
+        };
+        let conduct = &mut memberships.conduct;
+        for (_, flight) in flights.iter_mut().filter(|(_, flight)| flight.is_shared()) {
+            flight.sent_ms = now.mono_ms as u32;
+            conduct.resends_singly |= is_suspect(flight.extra.ids());
+        }
+        if conduct.resends_singly {
+            conduct.apart_since_ms = Some(now.mono_ms);
+            self.releases_due = false;
+        }
+    }
+
+    /// The job that has to be complete before the next one is sent again.
+    #[inline]
+    pub(super) fn awaited_flight(&self) -> Option<&Flight> {
+        self.memberships
+            .as_ref()
+            .filter(|all| all.conduct.resends_singly)?;
+        let mut flights = self.outbound.iter().map(|(_, flight)| flight);
+        let oldest = flights.find(|flight| flight.is_shared())?;
+        (oldest.step.awaits_client() || oldest.step == Step::ReleasingAgain).then_some(oldest)
+    }
+
+    /// Lets [`Session::pump`] send all jobs again, if one has kept the others waiting for `patience_ms` of its group.
+    pub fn stop_resending_singly(&mut self, patience_ms: impl Fn(&str) -> u64, now: Now) {
+        let is_over = self.awaited_flight().is_some_and(|flight| {
+            let group = flight.extra.group.as_deref().unwrap_or_default();
+            elapsed_ms(flight.sent_ms, now.mono_ms) >= patience_ms(group)
+        });
+        if let Some(memberships) = self.memberships.as_mut().filter(|_| is_over) {
+            memberships.conduct.resends_singly = false;
+        }
+    }
+
+    /// The QoS 2 jobs of earlier connections that only await their PUBCOMP, each with its group and the time since its PUBREL (ms).
+    /// A new process of the client may never answer.
+    pub fn resumed_jobs(&self, now: Now) -> impl Iterator<Item = (PacketId, &str, u64)> {
         let has_any = self.has_windows() && self.outbound.len() > self.unacked.into();
         let flights = self.outbound.iter().take_while(move |_| has_any);
         flights
             .filter(|(_, flight)| flight.step == Step::ReleasedAgain)
-            .filter_map(|(id, flight)| Some((id, flight.extra.group.as_deref()?)))
+            .filter_map(move |(id, flight)| {
+                let held_ms = elapsed_ms(flight.sent_ms, now.mono_ms);
+                Some((id, flight.extra.group.as_deref()?, held_ms))
+            })
     }
 
     /// Gives the room of so many [resumed jobs](Self::resumed_jobs) to new ones. Returns whether the room has grown.
     pub fn set_forgotten(&mut self, count: u32) -> bool {
         let memberships = self.memberships.as_mut();
         memberships.is_some_and(|all| std::mem::replace(&mut all.conduct.idle_count, count) < count)
-    }
-
-    /// Removes a [resumed job](Self::resumed_jobs). Its packet id no longer belongs to a group.
-    pub fn remove_forgotten_job(&mut self, id: PacketId) {
-        self.take_job(id);
-        let group = self
-            .outbound
-            .get_mut(id)
-            .and_then(|flight| flight.extra.group.take());
-        if let (Some(group), Some(memberships)) = (group, &mut self.memberships) {
-            memberships.handle_removed(&group);
-        }
     }
 
     /// Replaces the identifiers of a message in flight. The store keeps the former ones until [`Self::store_flights_again`].
@@ -137,9 +180,7 @@ impl Session {
     /// Replaces the stored messages in flight from `first` on by new rows with the same packet ids. A stored queue only grows at its
     /// end, so this does nothing while messages are queued behind them.
     pub fn store_flights_again(&mut self, first: PacketId, mut next_id: impl FnMut() -> MessageId) {
-        // a job that has had its PUBREC is not sent again
-        let is_open = (self.outbound.get_mut(first)).is_some_and(|it| !it.step.has_pubrec());
-        if !is_open || !self.durable || !self.queue.is_empty() {
+        if !self.durable || !self.queue.is_empty() {
             return;
         }
         let journal = self.journal.get_or_insert_with(Journal::begin);
@@ -151,12 +192,11 @@ impl Session {
                 continue;
             }
             let copy = flight.to_transferred(packet_id);
-            let is_released = copy.message.is_none();
             let message = (copy.message).unwrap_or_else(|| Arc::new(Message::placeholder()));
             journal.dequeued(former);
             journal.enqueued(seq, next_id(), message, copy.delivery);
             journal.begun(seq, packet_id);
-            if is_released {
+            if copy.is_released {
                 journal.released(seq);
             }
         }
@@ -193,31 +233,13 @@ impl Session {
         })
     }
 
-    /// Takes a job away from a member whose connection is ending. At QoS 2 its packet id stays, since the client may hold that
-    /// until PUBREL.
+    /// Takes a job away from a member whose connection is ending, or that has forgotten it. No PUBREL follows, since a client may
+    /// begin the job at that. The client may thus keep the packet id, so further jobs do not get it.
     pub fn take_job(&mut self, id: PacketId) -> Option<Unsent> {
-        let job = self.job(id)?;
-        if job.qos == QoS::AtLeastOnce {
-            self.withdraw_flight(id);
-            self.note_dequeued(job.seq);
-            self.memberships.as_mut()?.reserve_packet_ids(&[id]);
-            return Some(job);
-        }
-        let flight = self.outbound.get_mut(id)?;
-        self.inflight_bytes -= flight.size();
-        if let Some(memberships) = &mut self.memberships {
-            memberships.remove_bytes(flight.size());
-        }
-        (flight.receipt, flight.extra.ids) = (Receipt::default(), None);
-        if flight.step.has_pubrec() {
-            flight.message = None;
-        } else {
-            flight.release();
-            if let Some(journal) = self.journal() {
-                journal.released(job.seq);
-            }
-        }
-        Some(job)
+        let flight = self.withdraw_flight(id)?;
+        self.note_dequeued(flight.seq);
+        self.memberships.as_mut()?.reserve_packet_ids(&[id]);
+        flight.to_job(self.durable)
     }
 
     /// Takes the jobs that no other member may get `[MQTT5-4.8.2-5]` out of a session that ends.

@@ -165,6 +165,7 @@ impl Queued {
             message: Some(self.message.to_shared()),
             delivery: self.extra.delivery(self.qos, self.retain),
             packet_id: None,
+            is_released: false,
         }
     }
 

@@ -396,7 +396,7 @@ impl Shard {
                 packet_id: message_copy.packet_id,
             };
             self.store_change(session, enqueued);
-            if message_copy.message.is_none() {
+            if message_copy.is_released {
                 self.store_change(session, Change::Released { seq });
             }
         }

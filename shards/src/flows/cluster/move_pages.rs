@@ -112,6 +112,7 @@ impl Shard {
                 message: Some(message),
                 delivery,
                 packet_id: None,
+                is_released: false,
             })
             .filter(|message| {
                 let is_new_holders = |cut| self.hand_overs.is_from(session, cut, message);

@@ -70,7 +70,7 @@ impl Shard {
         self.finish_taking_jobs(session, before, leaving);
     }
 
-    /// A member gets all its QoS 2 jobs again together, so only the oldest of those is blamed.
+    /// A member keeps its QoS 2 jobs and does them in their order, so only the oldest of those is blamed.
     fn failed_jobs(&self, session: SessionSlot) -> Vec<Failed> {
         let mut has_bound = false;
         let jobs = self.sessions[session].session.held_jobs(self.now);

@@ -25,6 +25,9 @@ impl Shard {
         if state.kind() != SessionKind::Client {
             return;
         }
+        if !state.has_windows() && !self.router.topics().is_member(session.key()) {
+            return;
+        }
         if state.apart_since_ms().is_some() {
             self.wake_groups_of(session);
         }
@@ -50,29 +53,35 @@ impl Shard {
     /// A client such as paho with manual acknowledgement never completes the QoS 2 jobs of a process that has crashed. Those
     /// would fill its window and hold their keys for good, and another connection would not help.
     fn watch_resumed_jobs(&mut self, session: SessionSlot) {
-        let (entry, settings) = (&self.sessions[session], &self.config.mqtt.groups);
-        let secs = (self.now.wall_ms).saturating_sub(entry.activity.connected_at_ms) / 1000;
-        let (mut forgotten, mut over) = (0, Vec::new());
-        for (id, filter) in entry.session.resumed_jobs() {
-            let timeout = settings.ack_timeout_of(filter);
-            if !timeout.is_zero() && secs >= timeout.as_secs() {
-                over.push(id);
-            } else if secs >= settings.long_hold_secs(filter).0 {
-                forgotten += 1;
-            }
-        }
-        let has_room = self.sessions[session].session.set_forgotten(forgotten);
-        if !has_room && over.is_empty() {
-            return;
+        let (state, settings) = (
+            &mut self.sessions[session].session,
+            &self.config.mqtt.groups,
+        );
+        state.stop_resending_singly(|filter| settings.long_hold_secs(filter).0 * 1000, self.now);
+        let (before, mut forgotten, mut over) = (state.inflight_len(), 0, Vec::new());
+        for (id, filter, held_ms) in state.resumed_jobs(self.now) {
+            let (secs, timeout) = (held_ms / 1000, settings.ack_timeout_of(filter));
+            forgotten += u32::from(secs >= settings.long_hold_secs(filter).0);
+            over.extend((!timeout.is_zero() && secs >= timeout.as_secs()).then_some(id));
         }
         for id in over {
             let reason = "ack-timeout: its worker resumed it at QoS 2, and sent no PUBCOMP";
             let job = self.sessions[session].session.job(id);
             if job.is_none_or(|job| self.set_job_aside(session, &job, reason)) {
-                self.sessions[session].session.remove_forgotten_job(id);
+                self.sessions[session].session.take_job(id);
+                forgotten -= 1;
             }
         }
-        self.wake_groups_of(session);
+        let state = &mut self.sessions[session].session;
+        let (has_room, after) = (state.set_forgotten(forgotten), state.inflight_len());
+        if state.resend_len() > 0 || after < before {
+            self.metrics.inflight_changed(before, after);
+            self.record_changes(session);
+            self.send_queued(session);
+        }
+        if has_room || after < before {
+            self.wake_groups_of(session);
+        }
     }
 
     fn watch_held_jobs(&mut self, session: SessionSlot) {
@@ -83,7 +92,7 @@ impl Shard {
         let holding = groups.filter(|filter| self.holds_messages(session, filter));
         // one pass finds the oldest job of each group
         let (jobs, mut seen) = (entry.session.held_jobs(self.now), HashSet::default());
-        let oldest = jobs.filter(move |job| seen.insert(job.group));
+        let oldest = jobs.filter(move |job| !job.is_resumed && seen.insert(job.group));
         for job in oldest.take(holding.count()) {
             let (filter, secs, topic) = (job.group, job.held_ms / 1000, job.topic);
             let timeout = settings.ack_timeout_of(filter);

@@ -73,7 +73,9 @@ impl Shard {
         if !state.has_windows() || state.kind() != SessionKind::Client {
             return Vec::new();
         }
+        let before = state.inflight_len();
         let mut jobs = state.take_bound_jobs();
+        self.metrics.inflight_changed(before, state.inflight_len());
         let reason = "session-ended: its worker held it at QoS 2";
         jobs.retain(|job| !self.set_job_aside(session, job, reason));
         jobs

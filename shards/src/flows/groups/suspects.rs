@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::lend::Waiting;
 use crate::groups::group::{Group, Member};
+use crate::groups::job::JobRecord;
 use crate::groups::signal::Loan;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
@@ -90,6 +91,15 @@ impl Shard {
             }
         }
         false
+    }
+
+    /// A member that has kept a suspect, as it must at QoS 2, gets the jobs of its last connection one at a time.
+    #[inline]
+    pub(crate) fn resume_jobs(&mut self, session: SessionSlot) {
+        let is_suspect = |ids: &[u32]| JobRecord::of_copy(ids).is_some_and(JobRecord::is_suspect);
+        self.sessions[session]
+            .session
+            .resume_jobs(is_suspect, self.now);
     }
 
     /// Whether a member that was set apart still gets no job. Ends that state if the member is empty.

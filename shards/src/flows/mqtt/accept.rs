@@ -729,6 +729,7 @@ impl Shard {
         self.sessions[session].activity.set_sent_id(terms.sent_id);
         self.report_connected(slot, terms.clean_start);
         self.inherit_queue(session);
+        self.resume_jobs(session);
         // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] retransmissions go out at once, before a commit can release newer packets
         self.send_queued(session);
         self.take_up_pages(slot, session);

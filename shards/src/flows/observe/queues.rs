@@ -190,6 +190,7 @@ impl Shard {
                 message: Some(message),
                 delivery,
                 packet_id: None,
+                is_released: false,
             });
             let in_memory = self.sessions[session]
                 .session

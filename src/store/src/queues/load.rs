@@ -103,8 +103,17 @@ impl Loaded {
 }
 
 impl StoredMessage {
+    pub(crate) fn is_released(&self) -> bool {
+        self.flight.is_some_and(|flight| flight.released)
+    }
+
+    /// After PUBREC only a shared group's job needs its message, since it may still become a dead letter.
+    fn needs_message(&self) -> bool {
+        !self.is_released() || self.delivery.group.is_some()
+    }
+
     fn awaits_body(&self) -> bool {
-        self.message.is_none() && !self.flight.is_some_and(|flight| flight.released)
+        self.message.is_none() && self.needs_message()
     }
 }
 
@@ -179,21 +188,22 @@ fn message_of(
     previous: Option<&StoredMessage>,
 ) -> Read<StoredMessage> {
     let item: MessageItem<'_> = decode(entry.item)?;
-    let message = match &item.message {
-        _ if flight.is_some_and(|flight| flight.released) => None,
-        Some(row) => Some(Arc::new(row.message()?)),
-        None if entry.has_body => None,
-        None => return Err(Unreadable),
-    };
-    Ok(StoredMessage {
+    let mut stored = StoredMessage {
         seq: entry.seq,
         id: entry.id.into(),
         size: entry.size as usize,
-        message,
+        message: None,
         has_body: entry.has_body,
         delivery: item.delivery(previous.map(|previous| &previous.delivery))?,
         flight,
-    })
+    };
+    match &item.message {
+        _ if !stored.needs_message() => {}
+        Some(row) => stored.message = Some(Arc::new(row.message()?)),
+        None if entry.has_body => {}
+        None => return Err(Unreadable),
+    }
+    Ok(stored)
 }
 
 fn add_bodies(rows: &dyn Rows, all: &mut [Loaded]) -> Result<()> {

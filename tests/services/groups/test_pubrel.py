@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A worker that begins a QoS 2 job at its PUBREL, as Paho for Java does with MQTT 3."""
+
+import itertools
+import select
+from collections.abc import Callable, Container
+
+import pytest
+
+from harness import V311, Deadline, unique
+from harness.site import Site
+from harness.wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, ack, opened, persistent
+from services.groups.test_failures import DECLARED, IN_A_ROW, SCATTERED, Start, count_letters, has_letters, letters, reopen
+from services.groups.test_operators import await_group, numbers, start
+
+__all__ = ["start"]
+
+
+class Worker:
+    """Keeps what it has received through its crashes, and resumes on the next node. A crash loses its unsent answers."""
+
+    def __init__(self, site: Site, fatal: Container[int]) -> None:
+        self.site, self.fatal, self.id = site, fatal, unique("paho")
+        self.done: list[int] = []
+        self.crashes = 0
+        self._received: dict[int, int] = {}
+        self._places = itertools.cycle(site.places)
+        self.resume()
+        self.wire.subscribe(site.crew.filter, 2, amid_traffic=True)
+
+    def resume(self) -> None:
+        self.wire = opened(self.site.nodes[next(self._places)], V311, self.id, **persistent(V311))[0]
+
+    def work(self) -> None:
+        answers = []
+        while self.wire.buffered() or select.select([self.wire.socket], [], [], 0 if answers else 0.005)[0]:
+            packet = self.wire.receive()
+            if packet.kind == PUBLISH:
+                self._received[packet.pid] = int(packet.payload.split()[0])
+                answers.append(ack(PUBREC, packet.pid))
+                continue
+            assert packet.kind == PUBREL
+            if self._received.get(packet.pid, -1) in self.fatal:
+                self.crashes += 1
+                self.wire.close()
+                return self.resume()
+            if packet.pid in self._received:
+                self.done.append(self._received.pop(packet.pid))
+            answers.append(ack(PUBCOMP, packet.pid))
+        return self.wire.send(*answers)
+
+    def close(self) -> None:
+        self.wire.close()
+
+
+def work_until(workers: list[Worker], fact: Callable[[], object], seconds: float = 30) -> None:
+    deadline = Deadline("", seconds)
+    while not fact():
+        deadline.what = f"the workers finish; done and crashes: {[(len(each.done), each.crashes) for each in workers]}"
+        deadline.left()
+        for worker in workers:
+            worker.work()
+
+
+@pytest.mark.parametrize(
+    ("strategy", "count", "fatal"),
+    [
+        pytest.param("round-robin", 40, {10, 11}, id="few"),
+        pytest.param("sticky", 40, {10, 11}, id="in-one-key", marks=pytest.mark.full),
+        pytest.param("round-robin", 10_000, SCATTERED, id="scattered", marks=pytest.mark.full),
+        pytest.param("round-robin", 10_000, IN_A_ROW, id="in-a-row", marks=pytest.mark.full),
+    ],
+)
+def test_exactly_the_fatal_jobs_become_dead_letters(start: Start, closing, strategy: str, count: int, fatal: set[int]) -> None:
+    site = start(DECLARED | {"max-attempts": 3, "strategy": strategy})
+    site.crew.publish(count, qos=2)
+    workers = [closing(Worker(site, fatal)) for _ in range(2)]
+    work_until(workers, lambda: sum(len(worker.done) for worker in workers) >= count - len(fatal), 180)
+    work_until(workers, has_letters(site, len(fatal)))
+    # the workers no longer crash, and complete what they hold
+    later = site.crew.publish(5, qos=2)
+    work_until(workers, lambda: set(later) <= {number for worker in workers for number in worker.done})
+    await_group(site, backlog=0, held=0)
+    assert sorted(numbers(letters(site, len(fatal)))) == sorted(fatal)
+    assert sorted(number for worker in workers for number in worker.done) == sorted(set(site.crew.accepted) - fatal)
+
+
+@pytest.mark.full
+def test_a_job_keeps_its_message_and_its_attempts_through_a_kill_after_its_pubrec(start: Start, closing) -> None:
+    site = start(DECLARED | {"max-attempts": 6})
+    site.crew.publish(1, qos=2, padding=100_000)
+    worker = closing(Worker(site, {0}))
+    work_until([worker], lambda: worker.crashes == 3)
+    site.restart("kill")
+    reopen(site)
+    worker.close()
+    worker.resume()
+    assert count_letters(site) == 0
+    work_until([worker], has_letters(site, 1))
+    (letter,) = letters(site, 1)
+    assert (numbers([letter]), letter["reason"], worker.crashes) == ([0], "max-attempts: it came back 6 times", 6)
