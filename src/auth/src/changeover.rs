@@ -1,10 +1,31 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The end of a *changeover*, until which a user's old password works beside the new one.
+//! A *changeover*: until its end, a user's old password works beside the new one.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+
+/// What a request does beside setting the end. Passwords are in their stored form.
+#[derive(Clone)]
+pub enum ChangeoverStep {
+    /// The present password becomes the old one.
+    Begin(String),
+    /// The old password stays, as when the new one was lost.
+    ReplaceNew(String),
+    MoveEnd,
+}
+
+impl ChangeoverStep {
+    #[must_use]
+    pub fn new(password: Option<String>, replaces_new: bool) -> Self {
+        match (password, replaces_new) {
+            (Some(password), false) => Self::Begin(password),
+            (Some(password), true) => Self::ReplaceNew(password),
+            (None, _) => Self::MoveEnd,
+        }
+    }
+}
 
 /// In seconds of Unix time, so that it is the same on all nodes and after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

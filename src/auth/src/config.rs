@@ -140,7 +140,7 @@ impl Config {
         let has_common = (file.source.files()).is_some_and(|it| !it.common.rules().is_empty());
         let has_definitions = has_common || file.roles().next().is_some();
         let mut notes = Vec::from_iter(has_definitions.then(|| format!(
-            "{path}: the cluster shares roles and the top-level acl as it does users, once no node runs 0.7.0 and all files agree in them; until then, edit them in every node's file; afterwards an edit at one member applies to all, and the file of a joining node changes neither"
+            "{path}: the cluster shares roles and the top-level acl as it does users, once no node runs 0.7.0 and all files agree in them; until then, edit them in every node's file; afterwards an edit at one member applies to all, but deletes no role that a user has, and the file of a joining node changes neither"
         )));
         notes.extend(cluster.minority_start.then(|| format!(
             "{path}: in spite of minority-start, a node that is new or has lost its raft-dir admits nobody until it has the cluster's users; start it while a majority runs"

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The changes that the HTTP API makes to a source, and why one may fail.
 
-use crate::changeover::ChangeoverEnd;
+use crate::changeover::{ChangeoverEnd, ChangeoverStep};
 
 /// A user's name, whether the user is allowed, and the tenant.
 pub type Listed = (String, bool, Option<String>);
@@ -35,9 +35,9 @@ pub enum Edit {
         tenant: Option<String>,
         roles: Option<Vec<String>>,
     },
-    /// With a password, begins a changeover of a user who exists, and without one moves its end. An `end` of `None` is now.
+    /// For a user who exists. An `end` of `None` is now.
     Changeover {
-        password: Option<String>,
+        step: ChangeoverStep,
         end: Option<ChangeoverEnd>,
     },
     /// Removes a user and its rules.
@@ -149,9 +149,9 @@ impl std::fmt::Display for EditError {
             Self::RoleInUse { role, user } => write!(f, "the user {user:?} needs the role {role:?}; first take it from all its users, whom corqtt ctl users lists"),
             Self::RolesNotShared => f.write_str("the cluster does not share its roles yet, since it has not found the same on all nodes; corqtt ctl roles share --url URL chooses those of one node"),
             Self::RolesShared => f.write_str("the cluster shares its roles already; change them with corqtt ctl roles set, or in the users file of any one node"),
-            Self::ChangeoverRunning(end) => write!(f, "the user's old password works until {end}, and a user has at most two; wait, or end that changeover with --keep-password --keep-old=0s"),
+            Self::ChangeoverRunning(end) => write!(f, "the user's old password works until {end}, and a user has at most two; if the new one is lost, add --replace-new; once all clients have it, end the old one with --keep-password --keep-old=0s"),
             Self::NoOldPassword => f.write_str("the user has no old password to keep; a changeover begins when a user who has a password gets a new one"),
-            Self::UpgradeUnfinished => f.write_str("a cluster shares its roles, and keeps old passwords, once all its members are upgraded; until then, edit the roles in the users file of every node"),
+            Self::UpgradeUnfinished => f.write_str("a cluster shares its roles, and keeps old passwords, once all its members are upgraded; finish the upgrade, or for a role edit the users file of every node"),
             Self::NotInTenant(why)
             | Self::Invalid(why)
             | Self::Unsupported(why)

@@ -71,7 +71,7 @@ use tokio::sync::{SetOnce, watch};
 pub use admin::{Admin, Particulars};
 #[cfg(feature = "full")]
 pub use backup::Restoration;
-pub use changeover::{ChangeoverEnd, parse_changeover};
+pub use changeover::{ChangeoverEnd, ChangeoverStep, parse_changeover};
 pub use config::Config;
 pub use edit::{BanReach, Edit, EditError, Listed, OtherUsers};
 pub use loader::OldFile;

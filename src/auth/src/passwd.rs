@@ -25,7 +25,7 @@ use corqtt_topics::acl::Permission;
 use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
 use rustix::io::Errno;
 
-use super::changeover::{ChangeoverEnd, parse_changeover};
+use super::changeover::{ChangeoverEnd, ChangeoverStep, parse_changeover};
 use super::file_rules::read_access;
 use super::fingerprint;
 use super::password::{NewHash, NewPassword, PASSWORD_BYTES_MAX, Salted, Scheme};
@@ -55,6 +55,8 @@ line of standard input. FILE is created if it is missing. A running broker notic
         how the password is stored, in a file with password-hash auto; default: argon2id
   --keep-old DURATION
         the old password works for so long too, such as 7d; with --keep-password, moves that end; 0s is now
+  --replace-new
+        with --keep-old, replace the newer of two passwords, as when it is lost
   --keep-password
         change only the rules, the roles, the tenant or the end of the old password
   --delete
@@ -83,6 +85,8 @@ struct Command {
     generate: bool,
     #[argh(option, from_str_fn(parse_changeover))]
     keep_old: Option<u32>,
+    #[argh(switch)]
+    replace_new: bool,
     #[argh(switch)]
     keep_password: bool,
     #[argh(switch)]
@@ -149,6 +153,8 @@ fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyEx
         || !command.acl.is_empty();
     let conflict = if command.delete && has_changes {
         "--delete cannot be combined with other flags"
+    } else if command.replace_new && (command.keep_old.is_none() || command.keep_password) {
+        "--replace-new needs --keep-old and a new password"
     } else if command.generate && command.keep_password {
         "--generate cannot be combined with --keep-password"
     } else {
@@ -214,7 +220,8 @@ impl Command {
     ) -> anyhow::Result<User> {
         match (self.keep_old, stored) {
             (Some(seconds), stored) => {
-                let changed = user.change_over(stored, ChangeoverEnd::after(seconds));
+                let step = ChangeoverStep::new(stored, self.replace_new);
+                let changed = user.change_over(step, ChangeoverEnd::after(seconds));
                 changed.map_err(anyhow::Error::msg)?;
             }
             (None, Some(stored)) => user.set_password(stored),

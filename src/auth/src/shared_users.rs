@@ -248,7 +248,14 @@ impl SharedUsers {
             is_read_only,
             has_outstanding_users: !merged.outstanding.is_empty(),
         };
-        let outcome = self.definitions.merge(file, record, how);
+        let overrides = &merged.overrides.users;
+        let is_used = |role: &str| {
+            let slots = file.slots().iter();
+            let of_file = slots.filter(|slot| !overrides.contains_key(&slot.name));
+            let mut users = (of_file.map(|slot| &slot.user)).chain(overrides.values().flatten());
+            users.any(|user| user.roles.iter().any(|own| own == role))
+        };
+        let outcome = self.definitions.merge(file, record, how, is_used);
         let Versioned {
             definitions,
             version,

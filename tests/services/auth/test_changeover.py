@@ -78,6 +78,19 @@ def test_a_third_password_is_refused_unless_it_replaces_both(tenant_site):
     assert admitted(site, "ann", "second", "third") == ["third"]
 
 
+def test_a_lost_new_password_is_replaced_and_the_old_one_stays(tenant_site, operator, tmp_path):
+    site = tenant_site(users_file({"ann": {}}))
+    ctl = ctl_of(site, operator, tmp_path)
+    with connected(site, "ann") as old:
+        ctl.run("users", "passwd", "ann", "--keep-old=1h", stdin="lost")
+        assert "--replace-new" in ctl.run("users", "passwd", "ann", "--keep-old=1h", stdin="second", status=1).stderr
+        ctl.run("users", "passwd", "ann", "--keep-old=1h", "--replace-new", stdin="second")
+        assert admitted(site, "ann", "lost", "second") == ["ann", "second"]
+        change_file(site, "--keep-old=1h", "--replace-new", password="third")
+        assert admitted(site, "ann", "second", "third") == ["ann", "third"]
+        old.expect_alive()
+
+
 @pytest.mark.parametrize(
     ("keys", "passwords"),
     [

@@ -15,7 +15,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use corqtt_auth::{
-    Admin, ChangeoverEnd, Edit, EditError, Explanation, NewPassword, NodeRoles, Particulars,
+    Admin, ChangeoverEnd, ChangeoverStep, Edit, EditError, Explanation, NewPassword, NodeRoles,
+    Particulars,
 };
 use corqtt_codec::TopicFilter;
 use corqtt_shards::Probe;
@@ -125,6 +126,9 @@ struct MqttUserChangeover {
     password: Option<String>,
     /// For how long the old password works from now on; 0 ends it.
     seconds: u32,
+    /// `password` replaces the newer of two, and the old one stays.
+    #[serde(default)]
+    replace_new: bool,
     /// `false` hashes a password that has the form of a hash, too.
     hashed: Option<bool>,
     /// The password is at least 128 random bits, so with `password-hash: auto` it gets the fast hash.
@@ -446,8 +450,9 @@ async fn change_over(
         Some(new) => Some(stored_form(&sources, new, change.generated, change.hashed).await?),
         None => None,
     };
+    let step = ChangeoverStep::new(password, change.replace_new);
     let end = ChangeoverEnd::after(change.seconds);
-    edit(&sources, &username, Edit::Changeover { password, end }).await?;
+    edit(&sources, &username, Edit::Changeover { step, end }).await?;
     changed(&sources, username).await
 }
 

@@ -183,7 +183,7 @@ pub(crate) fn apply(document: &Document, before: Entry, edit: Edit) -> Result<En
             }
             user.allow = allow.or(user.allow);
         }
-        Edit::Changeover { password, end } => user.change_over(password, end)?,
+        Edit::Changeover { step, end } => user.change_over(step, end)?,
         Edit::DeleteUser | Edit::DeleteUserOf(_) => user = User::default(),
         Edit::UpdateRule { filter, .. } if user.acl.iter().all(|(other, _)| *other != filter) => {
             return Err(EditError::Unknown);

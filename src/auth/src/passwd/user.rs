@@ -6,7 +6,7 @@ use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::changeover::ChangeoverEnd;
+use crate::changeover::{ChangeoverEnd, ChangeoverStep};
 use crate::edit::EditError;
 use crate::file_rules::{ACCESS, read_access};
 
@@ -108,28 +108,29 @@ impl User {
         (self.password, self.old_password) = (Some(stored), None);
     }
 
-    /// With a `new` password, begins a changeover, and without one moves its end. An `end` of `None` is now.
+    /// An `end` of `None` is now.
     pub(super) fn change_over(
         &mut self,
-        new: Option<String>,
+        step: ChangeoverStep,
         end: Option<ChangeoverEnd>,
     ) -> Result<(), EditError> {
-        let Some(end) = end else {
-            self.password = new.or_else(|| self.password.take());
-            self.old_password = None;
-            return Ok(());
-        };
         let old = self.old_password.take();
-        let stored = match (new, old) {
-            (None, old) => old.map(|old| old.stored),
+        let stored = match (step, old) {
+            (ChangeoverStep::MoveEnd, old) => old.map(|old| old.stored),
+            (ChangeoverStep::ReplaceNew(new), old) => {
+                self.password = Some(new);
+                old.map(|old| old.stored)
+            }
             // a third password would lock out the clients of one of the other two
-            (Some(_), Some(old)) if old.end.time_left().is_some() => {
+            (_, Some(old)) if end.is_some() && old.end.time_left().is_some() => {
                 return Err(EditError::ChangeoverRunning(old.end));
             }
-            (Some(new), _) => self.password.replace(new),
+            (ChangeoverStep::Begin(new), _) => self.password.replace(new),
         };
-        let stored = stored.ok_or(EditError::NoOldPassword)?;
-        self.old_password = Some(Box::new(OldPassword { stored, end }));
+        if let Some(end) = end {
+            let stored = stored.ok_or(EditError::NoOldPassword)?;
+            self.old_password = Some(Box::new(OldPassword { stored, end }));
+        }
         Ok(())
     }
 

@@ -86,11 +86,13 @@ impl SharedDefinitions {
         self.baseline.as_ref().is_some_and(differs) && differs(record) && file.has_unedited_keys()
     }
 
+    /// `is_used` says whether a user has a role, once the file's edits of users count.
     pub(super) fn merge(
         &mut self,
         file: &Document,
         record: Versioned,
         how: Circumstances,
+        is_used: impl Fn(&str) -> bool,
     ) -> Outcome {
         let (written, current) = (file.definitions(), &record.definitions);
         let Some(baseline) = &mut self.baseline else {
@@ -120,6 +122,15 @@ impl SharedDefinitions {
         };
         let mut definitions = picker.merge([&in_file, seen, current]);
         let mut ignored = picker.has_conflict.then(|| CONFLICT.to_owned());
+        // one slip in one file must not lock a fleet out of all nodes
+        for (name, role) in &current.roles {
+            if !definitions.roles.contains_key(name) && is_used(name) {
+                definitions.roles.insert(name.clone(), role.clone());
+                ignored = Some(format!(
+                    "users have the role {name:?}; take it from them before you delete it"
+                ));
+            }
+        }
         if definitions != *current
             && let Err(why) = definitions.check_shareable()
         {
@@ -248,6 +259,8 @@ mod tests {
             (plain, "a2", Some("a1 c1"), ("a1 b1 c1", 2), "a2 b1", false),
             (plain, "a2 b1", Some("a1"), ("a3", 2), "a3 b1", true),
             (plain, "a2", Some("a1"), ("a3", 1), "a2", false),
+            // users have the role u
+            (plain, "a2", Some("a1 u1"), ("a1 u1", 1), "a2 u1", true),
             (old_copy, "a2", Some("a1 b1"), ("a1 b1", 1), "a2 b1", false),
             (read_only, "a2", Some("a1 b1"), ("a1 b1", 1), "a2", false),
             (read_only, "a2", Some("a1"), ("a1", 3), "a1", true),
@@ -255,7 +268,9 @@ mod tests {
         for (number, (how, written, seen, (recorded, version), counts, is_ignored)) in
             cases.into_iter().enumerate()
         {
-            let outcome = node(seen).merge(&file(written), at(recorded, version), how);
+            let outcome = node(seen).merge(&file(written), at(recorded, version), how, |role| {
+                role == "u"
+            });
             assert_eq!(outcome.merged, at(counts, version), "case {number}");
             assert_eq!(outcome.ignored.is_some(), is_ignored, "case {number}");
             let is_new = counts != recorded;
@@ -272,7 +287,7 @@ mod tests {
                 has_outstanding_users,
                 ..Circumstances::default()
             };
-            proposed(node.merge(&file("b1"), record, how))
+            proposed(node.merge(&file("b1"), record, how, |_| false))
         };
         assert_eq!(step(at("a1", 1), true), Some(at("a1 b1", 0).definitions));
         assert_eq!(step(at("a1 b1", 2), true), None);
@@ -282,9 +297,9 @@ mod tests {
     #[test]
     fn an_edit_is_later_than_the_record_of_the_edit_before_it() {
         let (mut node, how) = (node(Some("a1")), Circumstances::default());
-        node.merge(&file("a2"), at("a1", 1), how);
+        node.merge(&file("a2"), at("a1", 1), how, |_| false);
         assert_eq!(
-            node.merge(&file("a1"), at("a2", 2), how).merged,
+            node.merge(&file("a1"), at("a2", 2), how, |_| false).merged,
             at("a1", 2)
         );
     }

@@ -34,8 +34,12 @@ fn local_callers_note(settings: &Settings) -> Option<String> {
         Some(file) => (file.display().to_string(), ""),
         None => ("FILE".to_owned(), "set dashboard.tokens-file to FILE, "),
     };
+    let copying = match settings.cluster {
+        Some(_) => "copy that file to every node, ",
+        None => "",
+    };
     let token = format!(
-        "give each script a token: run `corqtt dashboard token {file} NAME --role=admin` as the broker's user, {naming}\
+        "give each script a token: run `corqtt dashboard token {file} NAME --role=admin` as the broker's user, {naming}{copying}\
          and let the script send the header Authorization: Bearer TOKEN"
     );
     if !settings.listeners.iter().all(is_open) {

@@ -147,8 +147,9 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> Result<()> {
             user,
             generate,
             keep_old,
+            replace_new,
             ..
-        } => change_password(ctl, &user, route(&user)?, generate, keep_old),
+        } => change_password(ctl, &user, route(&user)?, generate, keep_old, replace_new),
         UserCommand::Acl {
             user,
             rules,
@@ -177,12 +178,14 @@ fn change_password(
     mut route: String,
     generate: bool,
     keep_old: Option<u32>,
+    replace_new: bool,
 ) -> Result<()> {
     let password = new_password(generate)?;
     let mut body = json!({"password": password, "hashed": false, "generated": generate});
     if let Some(seconds) = keep_old {
         route += "/changeover";
         body["seconds"] = seconds.into();
+        body["replace_new"] = replace_new.into();
     }
     let changed = ctl.send(Method::PUT, &route, &body);
     let done = match &changed {

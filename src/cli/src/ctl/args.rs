@@ -406,6 +406,9 @@ pub(super) enum UserCommand {
         /// Let the old password work for so long too, such as 7d
         #[arg(long, value_name = "DURATION", value_parser = corqtt_auth::parse_changeover)]
         keep_old: Option<u32>,
+        /// Replace the newer of two passwords, as when it is lost
+        #[arg(long, requires = "keep_old", conflicts_with = "keep_password")]
+        replace_new: bool,
         /// Only move the end of the old password; --keep-old=0s ends it now
         #[arg(long, requires = "keep_old", conflicts_with = "generate")]
         keep_password: bool,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::args::RoleCommand;
 use super::context::{Context, part};
 use super::exit::Exit;
-use super::output::{Column, items, plain};
+use super::output::{Column, find, items, plain};
 
 const ROUTE: &str = "/api/v1/auth/roles";
 const ROLES: &[Column] = &[
@@ -38,6 +38,7 @@ pub(super) fn run(ctl: &Context, command: Option<RoleCommand>) -> Result<()> {
                 .iter()
                 .map(|(filter, access)| json!({"topic": filter, "access": access}));
             let body = json!({"acl": Value::from_iter(acl), "username_as_client_id": username_as_client_id, "publish_rate": publish_rate});
+            confirm_losses(ctl, &role, &body)?;
             let answer = ctl.send(Method::PUT, &route(&role)?, &body)?;
             ctl.changed(&answer, &format!("set the role {role}"))
         }
@@ -58,6 +59,26 @@ pub(super) fn run(ctl: &Context, command: Option<RoleCommand>) -> Result<()> {
                 &format!("all nodes share the roles and common rules of {node}"),
             )
         }
+    }
+}
+
+/// Asks before `new` takes from a role what the command line does not repeat, since its users' queued messages go with a rule.
+fn confirm_losses(ctl: &Context, role: &str, new: &Value) -> Result<()> {
+    let roles = ctl.get_unscoped(ROUTE)?;
+    let old = find(&roles, "name", role);
+    let is_repeated = |topic: &Value| items(&new["acl"]).iter().any(|it| it["topic"] == *topic);
+    let topics = items(&old["acl"]).iter().map(|rule| &rule["topic"]);
+    let mut lost = Vec::from_iter(topics.filter(|it| !is_repeated(it)).map(plain));
+    for key in ["username_as_client_id", "publish_rate"] {
+        let is_set = |role: &Value| !matches!(role[key], Value::Null | Value::Bool(false));
+        lost.extend((is_set(old) && !is_set(new)).then(|| format!("--{}", key.replace('_', "-"))));
+    }
+    match lost.is_empty() {
+        true => Ok(()),
+        false => ctl.confirm(&format!(
+            "this replaces the whole role {role}, which loses {}",
+            lost.join(", ")
+        )),
     }
 }
 

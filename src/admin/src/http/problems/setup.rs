@@ -185,7 +185,7 @@ impl Part for Setup {
                 None => to.warning(true, "is an old copy, and is ignored; replace it with the file of another node, or let the broker write to it"),
                 Some(age) if age < OLD_FILE_SHOWN => to.warning_or_note(
                     age < LOSS_SHOWN,
-                    "was replaced by an old copy, which is ignored and has changed no user; deliver settings without the users files",
+                    "was replaced by an old copy, which is ignored and has changed no user; deliver settings without the users files, or add restore-users: true to go back to that copy",
                 ),
                 Some(_) => {}
             }
