@@ -48,8 +48,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_codec::Message;
-use corqtt_events::dead_letters::DeadLetter;
-use corqtt_events::healing::Receivers;
+use corqtt_events::dead_letters::{DeadLetter, Receivers};
 use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::locks::lock;
 use corqtt_shards::{BridgeRequest, Probe, SessionKind};

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use corqtt_codec::namespace;
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::locks::lock;
 use corqtt_settings::EventSettings;
@@ -21,9 +22,9 @@ pub use corqtt_shards::outputs::letter::{Content, DeadLetter};
 use corqtt_shards::outputs::letter::{List, list_of};
 use corqtt_shards::outputs::{LetterRoom, OutputKind, Outputs, Terms};
 use corqtt_shards::tenants::{TenantState, Tenants};
+use futures_util::future::BoxFuture;
 use tokio::sync::{RwLock, watch};
 
-use crate::healing::Receivers;
 use crate::lists::{ALL, Lists, Value};
 use crate::migration::ListsFile;
 use crate::spools::Spools;
@@ -52,7 +53,7 @@ pub struct NewLetter {
     pub letter: DeadLetter,
     /// The name or the namespace of its tenant.
     pub tenant: Option<String>,
-    /// The receiver has refused it, so it is [tried again](crate::healing). Otherwise it comes back only by command.
+    /// The receiver has refused it, so it is tried again. Otherwise it comes back only by command.
     pub is_retried: bool,
 }
 
@@ -69,6 +70,21 @@ impl fmt::Display for NoRoom {
             true => "a refused message waits, since the store takes no dead letter now; check the store and its free space",
             false => "a refused message waits, since its dead letters have no room; send them again or delete them with corqtt ctl dead-letters",
         })
+    }
+}
+
+/// The way to the receivers of some sources. Each method answers `None` for any other source.
+pub trait Receivers: Send + Sync {
+    /// Sends a letter as its message was sent at first.
+    fn retry<'a>(
+        &'a self,
+        source: &'a str,
+        letter: &'a DeadLetter,
+    ) -> BoxFuture<'a, Option<Result<(), NotAccepted>>>;
+
+    /// [`DeadLetters::accepted_ms`] of another node, if that runs the source's output.
+    fn accepted_elsewhere<'a>(&'a self, _source: &'a str) -> BoxFuture<'a, Option<u64>> {
+        Box::pin(async { None })
     }
 }
 
@@ -521,7 +537,7 @@ impl DeadLetters {
     }
 }
 
-/// What [retries](crate::healing) need.
+/// What the retries of `healing.rs` need.
 impl DeadLetters {
     pub(crate) fn on_growth(&self, wake: impl Fn() + Send + 'static) {
         self.lists.output().on_growth(wake);

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use corqtt_platform::backoff::Backoff;
 use corqtt_platform::delivery::NotAccepted;
-use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -33,21 +32,6 @@ const FAILURES: Backoff = Backoff {
 const PERIOD: Duration = Duration::from_millis(200);
 /// The letters of one commit. A crash repeats them, and a sink remembers the ids of twice as many.
 const PAGE: u64 = 64;
-
-/// The way to the receivers of some sources. Each method answers `None` for any other source.
-pub trait Receivers: Send + Sync {
-    /// Sends a letter as its message was sent at first.
-    fn retry<'a>(
-        &'a self,
-        source: &'a str,
-        letter: &'a DeadLetter,
-    ) -> BoxFuture<'a, Option<Result<(), NotAccepted>>>;
-
-    /// [`DeadLetters::accepted_ms`] of another node, if that runs the source's output.
-    fn accepted_elsewhere<'a>(&'a self, _source: &'a str) -> BoxFuture<'a, Option<u64>> {
-        Box::pin(async { None })
-    }
-}
 
 pub(crate) fn start(letters: Arc<DeadLetters>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()

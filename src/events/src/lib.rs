@@ -19,7 +19,7 @@ pub mod dead_letters;
 pub mod delivery;
 mod file;
 pub mod growth;
-pub mod healing;
+mod healing;
 mod hook;
 mod intake;
 mod json;

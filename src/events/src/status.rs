@@ -9,9 +9,8 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::webhook::Webhook;
-use crate::dead_letters::{Content, DeadLetter};
+use crate::dead_letters::{Content, DeadLetter, Receivers};
 use crate::delivery::Metrics;
-use crate::healing::Receivers;
 
 #[derive(Debug)]
 pub struct Status {

@@ -84,7 +84,8 @@ def test_a_site_and_its_running_copy_end_with_different_ids(bed, name):
     conf = yaml.safe_dump({"mqtt": {"bridges": [bridge(remote.bridge_port, rule("cmd", "in"))]}})
 
     def start(folder, node):
-        site = SpawnedBroker(conf=conf, arguments=["--storage-way=fjall", f"--storage-path={bed.directory / folder}", f"--node-name={node}"])
+        arguments = ["--storage-way=fjall", f"--storage-path={bed.directory / folder}", f"--node-name={node}"]
+        site = SpawnedBroker(conf=conf, arguments=arguments)
         bed.callback(site.kill)
         return site
 

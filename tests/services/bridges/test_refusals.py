@@ -123,7 +123,8 @@ def test_a_retry_keeps_qos_and_expiry_and_replaces_no_newer_retained_message(sta
     site.publish(name="good")
     await_letters(site, 1)
     retried = {int(of.payload.split()[2]): of for of in hub.remote.messages if of.payload.startswith(b"bad")}
-    assert {number: (of.qos, of.retain) for number, of in retried.items()} == {1: (2, False), 2: (1, False), 3: (1, True), 5: (1, True)}
+    flags = {number: (of.qos, of.retain) for number, of in retried.items()}
+    assert flags == {1: (2, False), 2: (1, False), 3: (1, True), 5: (1, True)}
     assert 3500 < retried[1].properties["message_expiry"] < 3600
     assert [of["payload"] for of in letters(site.api(), HUB)] == ["bad 1 4"]
 

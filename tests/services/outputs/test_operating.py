@@ -8,7 +8,6 @@ import pytest
 
 from harness.outputs.cases import LITTLE_ROOM, QUEUED_BYTES, each
 from harness.outputs.letters import Picky
-from harness.outputs.site import SIZE
 
 LIMIT = QUEUED_BYTES // 2
 

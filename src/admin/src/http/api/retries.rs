@@ -4,8 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use corqtt_events::dead_letters::DeadLetter;
-use corqtt_events::healing::Receivers;
+use corqtt_events::dead_letters::{DeadLetter, Receivers};
 use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::locks::lock;
 use futures_util::future::BoxFuture;
