@@ -17,3 +17,4 @@ pub mod shard_probes;
 pub mod shard_queries;
 pub mod snapshot;
 pub mod sys_topics;
+pub mod topic_fit;

@@ -33,7 +33,6 @@ mod scope;
 mod scoped;
 mod serve;
 mod sources;
-mod topic_fit;
 mod totals;
 mod trace_table;
 mod wording;

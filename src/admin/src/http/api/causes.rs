@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::Json;
 use corqtt_codec::SHARE_PREFIX;
+use corqtt_metrics::topic_fit::syntax_hint;
 use corqtt_shards::{Cause, Threshold, Unit};
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -19,7 +20,6 @@ use crate::http::problems::ago;
 use crate::http::scope::Scope;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
-use crate::http::topic_fit::syntax_hint;
 use crate::http::wording::counted;
 
 const EXAMPLES_MAX: usize = 5;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use corqtt_codec::TopicFilter;
+use corqtt_metrics::topic_fit::Fit;
 use corqtt_port::kernel::wall_ms;
 use corqtt_shards::ProblemKind;
 use corqtt_topics::acl::Action;
@@ -30,7 +31,6 @@ use crate::http::extract::Params;
 use crate::http::scope::Scope;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
-use crate::http::topic_fit::Fit;
 
 /// The most filters of a client that are checked for typing errors.
 const FILTERS_MAX: usize = 16;

@@ -6,6 +6,7 @@
 //! Times are RFC 3339 in one format, so they compare as text. A client's text is quoted, which shows spaces and controls.
 
 use corqtt_codec::{SHARE_PREFIX, TopicFilter};
+use corqtt_metrics::topic_fit::syntax_hint;
 use corqtt_port::auth::UNKNOWN_USER;
 use corqtt_shards::outputs::OutputKind;
 use corqtt_shards::{Cause, ProblemKind, SessionKind};
@@ -15,7 +16,6 @@ use utoipa::ToSchema;
 use super::local::bans::BanRecord;
 use super::local::clients::{Client, Disconnect, Layouts, rfc3339};
 use super::local::evidence::{BrokenLink, Evidence, Problem};
-use crate::http::topic_fit::syntax_hint;
 use crate::http::wording::counted;
 use Severity::{Error, Info, Warning};
 

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use corqtt_codec::{TopicFilter, TopicName, namespace};
+use corqtt_metrics::topic_fit::{Fit, fit};
 use corqtt_settings::ineffective::{Finding, Quoted, Selector, Subscription};
 use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_shards::Probe;
 use tokio::time::timeout;
 
 use crate::http::sources::Sources;
-use crate::http::topic_fit::{Fit, fit};
 
 const PROBE_MAX: Duration = Duration::from_millis(700);
 /// These bound the work of each request for the node's problems.

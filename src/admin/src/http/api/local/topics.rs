@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corqtt_codec::{TopicName, namespace};
+use corqtt_metrics::topic_fit::{Fit, fit};
 use corqtt_shards::{Probe, TopicRate};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -15,7 +16,6 @@ use crate::http::api::request::NodeRequest;
 use crate::http::api::values::check_filter;
 use crate::http::error::Failure;
 use crate::http::sources::{Sources, own_name};
-use crate::http::topic_fit::{Fit, fit};
 
 const BUSIEST_MAX: usize = 100;
 /// A topic below this rate counts as quiet.

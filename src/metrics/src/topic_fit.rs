@@ -11,14 +11,15 @@ const SPARKPLUG_TYPES: [&str; 8] = [
 
 /// How close a filter comes to the topics that were published.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Fit {
+pub enum Fit {
     Unknown,
     /// The filter would match this topic, but for a likely typing error.
     NearMiss(String),
     Matches,
 }
 
-pub(super) fn fit(filter: &str, topic: &str) -> Option<Fit> {
+#[must_use]
+pub fn fit(filter: &str, topic: &str) -> Option<Fit> {
     let (filter, name) = (
         TopicFilter::parse(filter).ok()?,
         TopicName::parse(topic).ok()?,
@@ -78,7 +79,8 @@ fn misread_syntax(filter: &str) -> Option<(Vec<String>, &'static str)> {
 }
 
 /// A remark on a mistyped filter, with its leading space, or nothing.
-pub(super) fn syntax_hint(filter: &str) -> String {
+#[must_use]
+pub fn syntax_hint(filter: &str) -> String {
     misread_syntax(filter)
         .map(|(_, hint)| format!(" ({hint})"))
         .unwrap_or_default()
