@@ -9,9 +9,9 @@ from harness.command_line import check
 from harness.traffic.crew import HANGS, number_of
 from services.groups.supervisor import Supervisor
 from services.groups.test_failures import DECLARED, Start, letters
-from services.groups.test_operators import numbers, start
+from services.groups.test_operators import node_count, numbers, start
 
-__all__ = ["start"]
+__all__ = ["node_count", "start"]
 
 
 def test_a_run_of_fatal_jobs_in_one_key_is_set_aside_and_the_key_goes_on(start: Start) -> None:

@@ -11,9 +11,9 @@ from harness import V311, Deadline, unique
 from harness.site import Site
 from harness.wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, ack, opened, persistent
 from services.groups.test_failures import DECLARED, IN_A_ROW, SCATTERED, Start, count_letters, has_letters, letters, reopen
-from services.groups.test_operators import await_group, numbers, start
+from services.groups.test_operators import await_group, node_count, numbers, start
 
-__all__ = ["start"]
+__all__ = ["node_count", "start"]
 
 
 class Worker:
