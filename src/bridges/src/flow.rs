@@ -20,7 +20,6 @@ use corqtt_codec::{Message, Packet, PacketId, QoS, ReasonCode, Version, encode};
 use corqtt_settings::bridges::Rule;
 
 use self::loops::Loops;
-use super::letters::Letter;
 use super::limits::Limits;
 use super::pacing::{BACKOFF, Rate};
 use super::releases::write;
@@ -84,6 +83,16 @@ impl Entry {
     const fn is_in_flight(&self) -> bool {
         matches!(self.step, Step::Sent(_) | Step::Unconfirmed(_))
     }
+}
+
+/// A message that a flow has set aside.
+#[derive(Debug)]
+pub(super) struct Letter {
+    pub(super) why: Skip,
+    pub(super) reason: Option<ReasonCode>,
+    pub(super) message: Message,
+    /// Its place in the flow; `None` if its source no longer has it.
+    pub(super) seq: Option<u64>,
 }
 
 /// Places in a flow's order of arrival.

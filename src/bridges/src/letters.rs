@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use corqtt_codec::namespace::ALL_TENANTS;
-use corqtt_codec::{Message, QoS, ReasonCode, TopicName};
+use corqtt_codec::{Message, QoS, TopicName};
 use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NewLetter, NoRoom};
 use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::kernel::{boottime_ns, wall_ms};
@@ -15,19 +15,9 @@ use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::flow::Flow;
+use super::flow::{Flow, Letter};
 use super::handshake::describe;
 use super::status::Skip;
-
-/// A message that a flow has set aside.
-#[derive(Debug)]
-pub(super) struct Letter {
-    pub(super) why: Skip,
-    pub(super) reason: Option<ReasonCode>,
-    pub(super) message: Message,
-    /// Its place in the flow; `None` if its source no longer has it.
-    pub(super) seq: Option<u64>,
-}
 
 /// A dead letter on its way to the remote again.
 #[derive(Debug)]

@@ -7,9 +7,8 @@ use corqtt_codec::{Disconnect, Message, Packet, PacketId, Publish, QoS, ReasonCo
 use super::{Direction, Lost, Relay, acknowledge_inbound};
 use crate::conflicts::{Flows, Retained};
 use crate::dial::advice;
-use crate::flow::{BYTES_MAX, Blame};
+use crate::flow::{BYTES_MAX, Blame, Letter};
 use crate::handshake::{describe, referral};
-use crate::letters::Letter;
 use crate::link::Incoming;
 use crate::mapping::unmark;
 use crate::releases;
