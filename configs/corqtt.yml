@@ -319,8 +319,8 @@ mqtt:
     # by the name of a group: the unacknowledged messages that each member may hold, from 1 to 65535
     # takes a block of keys with texts; default: about two seconds of each member's work
     #windows:
-    # attempts after which a job that keeps coming back from members is a dead letter, if other jobs succeed;
-    # at least 5, or 0 for no limit
+    # attempts after which a job that keeps coming back from members is a dead letter; at least 3, or 0 for no
+    # limit
     # takes a whole number from 0 to 65535
     #max-attempts: 20
     # max-attempts of groups by their names, where it differs
@@ -365,8 +365,8 @@ mqtt:
     # takes a whole number; default: 100000, and no limit for a stored session or an output
     #queue-messages:
     # bytes queued per session; 0 = no limit
-    # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes; default: 64MiB; 1GiB for a stored
-    # session, and its share of queued-bytes for a stored output
+    # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes; default: 64MiB; a stored queue is bounded
+    # only by queued-bytes
     #queue-bytes:
     # bytes in the queues of all stored sessions of a node; outputs divide half of it, and at it queue-full
     # applies to the longest other queues; 0 = no limit
@@ -678,7 +678,8 @@ events:
   # release before 0.7.0
   # takes a path; default: <storage-path>/events
   #path:
-  # dead letters on a node, and at most a sixteenth of queued-bytes; beyond it the oldest are dropped
+  # room on a node for the dead letters of sources without a share, such as groups that are not declared; at
+  # most a sixteenth of queued-bytes
   # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 1125899906842624 bytes
   #dead-letter-bytes: 256MiB
   #webhooks:
