@@ -183,21 +183,26 @@ impl Rules {
     ) -> Option<&Rule> {
         let mut best: Option<(&Rule, (usize, bool))> = None;
         let mut may_be_overruled = false;
-        self.for_candidates(subject, |rule| {
-            let Some(rank) = self.rank(rule, action) else {
-                return;
-            };
-            let is_best = best.is_none_or(|(_, best)| rank > best);
-            if (is_best || rule.overrules_longer)
-                && self.relates(rule, Relation::Covers, subject, names, action)
-                && self.counts(rule, action, grants)
-            {
-                may_be_overruled |= rule.overrules_longer;
-                if is_best {
-                    best = Some((rule, rank));
+        // a call for each rule would add a tenth to the judging of a publish
+        self.for_candidates(
+            subject,
+            #[inline(always)]
+            |rule| {
+                let Some(rank) = self.rank(rule, action) else {
+                    return;
+                };
+                let is_best = best.is_none_or(|(_, best)| rank > best);
+                if (is_best || rule.overrules_longer)
+                    && self.relates(rule, Relation::Covers, subject, names, action)
+                    && self.counts(rule, action, grants)
+                {
+                    may_be_overruled |= rule.overrules_longer;
+                    if is_best {
+                        best = Some((rule, rank));
+                    }
                 }
-            }
-        });
+            },
+        );
         let (rule, _) = best?;
         if may_be_overruled && rule.permission().allows(action) {
             let deny = self.overruling(rule, action, subject, names, grants);
