@@ -27,6 +27,8 @@ pub(super) const SIDE_FILES: &[(&str, &[SideKey])] = &[
     ]),
     ("Users file", &[
         (&["users.NAME.password"], "", "the hash, as `corqtt passwd` writes it; without one, no password admits the user"),
+        (&["users.NAME.old-password"], "", "a second hash, which admits the user during a changeover"),
+        (&["users.NAME.old-password-until"], "", "the end of the changeover in UTC, such as `2030-01-31T12:00:00Z`"),
         (&["users.NAME.allow"], "`true`", "`false` bars the user"),
         (&["users.NAME.acl"], "", "the user's rules: for each topic filter `deny`/0, `read`/1, `write`/2 or `readwrite`/3"),
         (&["users.NAME.roles"], "", "the names of the user's roles"),

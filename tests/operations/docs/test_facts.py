@@ -59,7 +59,7 @@ def test_the_newest_version_of_a_format(row, source, constant):
 @pytest.mark.parametrize(("link", "prefix"), [("[spool]", "spool"), ("[delay queue]", "delay")])
 def test_the_version_of_a_kind_of_sessions(link, prefix):
     (row,) = (line for line in section(RELEASES, "Formats").splitlines() if link in line)
-    assert row.split("|")[2].strip() == re.search(rf"\${prefix}-(\d+)-", text("shards/session/src/kind.rs"))[1]
+    assert set(re.findall(r"\d+", row.split("|")[2])) == set(re.findall(rf"\${prefix}-(\d+)-", text("shards/session/src/kind.rs")))
 
 
 def test_each_named_metric_is_in_the_code():

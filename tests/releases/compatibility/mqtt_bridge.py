@@ -46,7 +46,9 @@ def running(folder: Path, *, has_session: bool) -> Iterator[tuple[SpawnedBroker,
         server.settimeout(DEADLINE)
         rules = rule("out/#", qos=2), rule("in/#", "in", 2)
         hub = bridge(server.getsockname()[1], *rules, host=host, version=V311, notifications=False)
-        with single(folder, hub) as broker, contextlib.closing(accept(server, present=has_session, filters=["in/#"])) as remote:
+        # a crash may have left the packet ids of retried dead letters open
+        terms = {"present": has_session, "released": (0x4000, 0xC000) * has_session, "filters": ["in/#"]}
+        with single(folder, hub) as broker, contextlib.closing(accept(server, **terms)) as remote:
             server.close()
             yield broker, remote
 

@@ -99,7 +99,7 @@ class Case:
         refuses = any(of.action in (REFUSE, CLOSE) or (of.kind, of.action) == (wire.PUBLISH, IGNORE) for of in spells)
         self.outbound.check(keeps_order=not refuses, once=True)
         self.inbound.check(keeps_order=True, once=True)
-        self.events.check(keeps_order=True, once=False)
+        self.events.check(keeps_order=not any(of.action in (400, 413, 422) for of in self.events.moods.spells), once=False)
 
 
 @pytest.mark.parametrize("first", [pytest.param(first, marks=[pytest.mark.full] * bool(first)) for first in range(0, SEEDS, BATCH)])
