@@ -47,7 +47,7 @@ def running(folder: Path, *, has_session: bool) -> Iterator[tuple[SpawnedBroker,
         rules = rule("out/#", qos=2), rule("in/#", "in", 2)
         hub = bridge(server.getsockname()[1], *rules, host=host, version=V311, notifications=False)
         # a crash may have left the packet ids of retried dead letters open
-        terms = {"present": has_session, "released": (0x4000, 0xC000) * has_session, "filters": ["in/#"]}
+        terms = {"present": has_session, "filters": ["in/#"], "may_release": (0x4000, 0xC000)}
         with single(folder, hub) as broker, contextlib.closing(accept(server, **terms)) as remote:
             server.close()
             yield broker, remote

@@ -51,6 +51,8 @@ pub(super) struct SharedDefinitions {
     baseline: Option<Versioned>,
     /// Since then: each version of the file, and the record that it called for. Such a record is older than the present file.
     edits: VecDeque<(Definitions, Definitions)>,
+    /// Why a part of those edits does not count. A merge no longer sees that once the cluster has the other parts.
+    ignored: Option<String>,
 }
 
 /// How to take the users file.
@@ -77,6 +79,7 @@ impl SharedDefinitions {
             baseline: read_stored(&path, FORMAT)?,
             path,
             edits: VecDeque::new(),
+            ignored: None,
         })
     }
 
@@ -155,19 +158,21 @@ impl SharedDefinitions {
             }
             self.edits.push_back(edit);
         }
+        self.ignored = ignored.or_else(|| self.ignored.take());
         Outcome {
             merged: Versioned {
                 definitions,
                 ..record
             },
             proposal,
-            ignored,
+            ignored: self.ignored.clone(),
         }
     }
 
     /// Makes `file` the baseline, once the record at `version` has all its edits.
     pub(super) fn set_baseline(&mut self, file: &Document, version: u64) -> Result<(), String> {
         self.edits.clear();
+        self.ignored = None;
         let definitions = file.definitions().clone();
         let baseline = self.baseline.insert(Versioned {
             definitions,
@@ -235,6 +240,7 @@ mod tests {
             path: PathBuf::new(),
             baseline: baseline.map(|roles| at(roles, 1)),
             edits: VecDeque::new(),
+            ignored: None,
         }
     }
 
