@@ -2,8 +2,9 @@
 //! A *changeover*: until its end, a user's old password works beside the new one.
 
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
+use corqtt_port::kernel::{wall_ms, wall_ns};
 use serde::{Deserialize, Serialize};
 
 /// What a request does beside setting the end. Passwords are in their stored form.
@@ -36,12 +37,12 @@ impl ChangeoverEnd {
     #[must_use]
     pub fn after(seconds: u32) -> Option<Self> {
         // rounded up, so that the changeover is never shorter than asked
-        (seconds > 0).then(|| Self(unix_time().as_secs() + 1 + u64::from(seconds)))
+        (seconds > 0).then(|| Self(wall_ms() / 1000 + 1 + u64::from(seconds)))
     }
 
     /// `None` once it has passed.
     pub(crate) fn time_left(self) -> Option<Duration> {
-        Duration::from_secs(self.0).checked_sub(unix_time())
+        Duration::from_secs(self.0).checked_sub(Duration::from_nanos(wall_ns()))
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -54,11 +55,6 @@ impl fmt::Display for ChangeoverEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(self.0)).fmt(f)
     }
-}
-
-fn unix_time() -> Duration {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
-    since_1970.unwrap_or_default()
 }
 
 /// Reads the value of `--keep-old` as seconds.

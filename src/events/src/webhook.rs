@@ -162,10 +162,7 @@ impl Webhook {
         endpoint
             .resend(id, event)
             .await
-            .map_err(|answer| match answer {
-                NotAccepted::Refused(reason) => NotAccepted::Refused(reason),
-                NotAccepted::Failed(failure) => NotAccepted::Failed(failure.to_string()),
-            })?;
+            .map_err(|answer| answer.map_failure(|failure| failure.to_string()))?;
         self.health.metrics().sent.fetch_add(1, Relaxed);
         Ok(())
     }

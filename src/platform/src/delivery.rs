@@ -20,6 +20,15 @@ pub enum NotAccepted<F = String> {
     Failed(F),
 }
 
+impl<F> NotAccepted<F> {
+    pub fn map_failure<G>(self, convert: impl FnOnce(F) -> G) -> NotAccepted<G> {
+        match self {
+            Self::Refused(reason) => NotAccepted::Refused(reason),
+            Self::Failed(failure) => NotAccepted::Failed(convert(failure)),
+        }
+    }
+}
+
 /// Reads the header `Retry-After`: seconds, or a date.
 #[must_use]
 pub fn retry_after(value: &[u8], now: SystemTime) -> Option<Duration> {

@@ -176,10 +176,7 @@ impl<'a> Producer<'a> {
             self.kafka.disconnect();
             answer = self.send_alone(&item).await;
         }
-        answer.map_err(|answer| match answer {
-            NotAccepted::Refused(reason) => NotAccepted::Refused(reason),
-            NotAccepted::Failed(failure) => NotAccepted::Failed(failure.error),
-        })?;
+        answer.map_err(|answer| answer.map_failure(|failure| failure.error))?;
         self.sender.health.metrics().sent.fetch_add(1, Relaxed);
         Ok(())
     }
