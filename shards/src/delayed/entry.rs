@@ -6,12 +6,15 @@
 //! * In format 1, the expiry time lies a century after the due time, so that hand-overs, backups and reboots convert that between
 //!   calendars as they do for any message.
 //! * Format 2 is for a Unix time, which must not be converted. It has no expiry time, and the due time follows the header.
+//!
+//! The hash of the publisher's auth source is the one subscription identifier of the queue's entry, which release 0.7.0 ignores.
 
 use std::fmt;
 use std::str::FromStr;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS};
 use corqtt_port::kernel::wall_ms;
+use corqtt_topics::Publisher;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::{Clock, Schedule};
@@ -72,6 +75,17 @@ impl Turn {
     }
 }
 
+/// Stands for the name of an auth source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SourceHash(u32);
+
+impl SourceHash {
+    /// The default source has the empty name.
+    pub(crate) fn of(source: &str) -> Self {
+        Self(Publisher::hash(source) as u32)
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     pub id: DelayedId,
@@ -81,6 +95,8 @@ pub struct Entry<'a> {
     pub username: &'a str,
     /// The publisher's login has proved `username`, so sinks may take it.
     pub is_user_proved: bool,
+    /// `None` for an operator, and if release 0.7.0 has stored the message.
+    pub(crate) source: Option<SourceHash>,
     /// The Message Expiry Interval, which begins when the message is published.
     pub expiry_secs: Option<u32>,
     /// Its `expires_at_ms` has no meaning.
@@ -102,7 +118,7 @@ struct Header<'a> {
 impl<'a> Entry<'a> {
     /// `None` if the message is of another format.
     #[must_use]
-    pub fn read(stored: MessageRef<'a>) -> Option<Self> {
+    pub fn read(stored: MessageRef<'a>, ids: &[u32]) -> Option<Self> {
         let (header, payload) =
             postcard::take_from_bytes::<Header<'a>>(stored.payload.bytes).ok()?;
         let (clock, (due_ms, payload)) = match stored.expires_at_ms {
@@ -119,6 +135,7 @@ impl<'a> Entry<'a> {
             client_id: header.client_id,
             username: header.username,
             is_user_proved: header.is_user_proved,
+            source: ids.first().copied().map(SourceHash),
             expiry_secs: header.expiry_secs,
             message: MessageRef {
                 qos: QoS::from_bits(header.qos)?,
@@ -131,7 +148,7 @@ impl<'a> Entry<'a> {
 
     /// When a stored message leaves a queue of this level. One of another format leaves at once.
     pub(crate) fn turn_of(stored: MessageRef<'a>, level: u8) -> Turn {
-        Self::read(stored).map_or_else(Turn::default, |entry| entry.turn(level))
+        Self::read(stored, &[]).map_or_else(Turn::default, |entry| entry.turn(level))
     }
 
     /// The payload of the stored message.
@@ -153,6 +170,11 @@ impl<'a> Entry<'a> {
         let mut bytes = bytes.expect("a plain value");
         bytes.extend_from_slice(self.message.payload.bytes);
         bytes
+    }
+
+    /// The subscription identifiers of the stored message.
+    pub(crate) fn ids(&self) -> &[u32] {
+        (self.source.as_ref()).map_or(&[], |hash| std::slice::from_ref(&hash.0))
     }
 
     /// The stored message. `encoded` is from [`Self::encode`].
@@ -217,11 +239,14 @@ mod tests {
             client_id: "c",
             username: "ann",
             is_user_proved: true,
+            source: Some(SourceHash::of("")),
             expiry_secs: Some(60),
             message: message.as_ref(),
         };
         assert_eq!(entry.encode(), encoded);
-        let read = Entry::read(entry.stored(encoded)).expect("an entry");
+        assert_eq!(entry.ids(), [0x38d3_94c2]);
+        let read = Entry::read(entry.stored(encoded), entry.ids()).expect("an entry");
+        assert_eq!(read.source, entry.source);
         assert_eq!(read.id.to_string(), "12c0000002a");
         assert_eq!(
             (read.schedule, read.expiry_secs),

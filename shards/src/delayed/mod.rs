@@ -9,6 +9,7 @@ pub(crate) mod usage;
 mod withdrawals;
 
 pub use delay::{Delay, InvalidDelay};
+pub(crate) use entry::SourceHash;
 pub use entry::{DelayedId, Entry};
 pub use schedule::Schedule;
 pub use usage::DelayedUsage;

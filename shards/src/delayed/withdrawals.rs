@@ -13,7 +13,7 @@ use corqtt_port::auth::withdrawal::{NameKind, Publisher, Withdrawal};
 use corqtt_port::locks::{read_lock, write_lock};
 use corqtt_port::tenants::Record;
 
-use super::Entry;
+use super::{Entry, SourceHash};
 
 #[derive(Debug, Default)]
 pub struct Withdrawals {
@@ -68,7 +68,9 @@ impl Withdrawals {
         let is_withdrawn = |kind, name| {
             let mut of_name = by_name.get(Publisher::shorten(name)).into_iter().flatten();
             of_name.any(|Withdrawal { publisher, stamp }| {
+                let sources = publisher.source.as_deref().zip(entry.source);
                 publisher.kind == kind
+                    && sources.is_none_or(|(name, hash)| SourceHash::of(name) == hash)
                     && publisher.tenancy.includes(tenant)
                     && entry.id.stamp <= *stamp
             })

@@ -202,7 +202,11 @@ impl DelayQueues<'_> {
 pub fn entries(page: &QueuePage) -> impl Iterator<Item = ((u64, usize), Entry<'_>)> {
     page.messages.iter().filter_map(|queued| {
         let message = queued.message.as_deref()?;
-        Some(((queued.seq, message.size()), Entry::read(message.as_ref())?))
+        let ids = queued.delivery.ids.as_deref().unwrap_or_default();
+        Some((
+            (queued.seq, message.size()),
+            Entry::read(message.as_ref(), ids)?,
+        ))
     })
 }
 

@@ -109,6 +109,20 @@ def test_only_the_tenants_own_user_or_id_loses_its_messages(start, size):
     await_drops(site, 5)
 
 
+def test_a_deletion_spares_a_namesake_of_another_source_and_a_ban_does_not(start, size):
+    site = start(size)
+    (reader := site.log_in(0, "bob", "reader")).subscribe("job", 1)
+    delay(site, -1, "ann", "pump", (DAY, b"file"))
+    delay(site, -1, "ann", "phone", (DAY, b"token"), (3, b"due"), by_token=True)
+    site.api().delete(f"{USERS}/ann")
+    assert reader.expect_message().payload == b"due"
+    await_drops(site, 1)
+    site.restart()
+    assert payloads(site) == ["token"]
+    site.api().post(BANS, {"kind": "username", "value": "ann"})
+    await_waiting(site, 0)
+
+
 def test_an_edit_of_the_file_a_new_password_and_a_ban_of_an_address_drop_none(start, size):
     site = start(size)
     wires = [site.log_in(-1, user, user) for user in ("ann", "bob")]

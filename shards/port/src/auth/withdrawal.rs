@@ -4,7 +4,7 @@
 //! It is stored, replicated and backed up like a tenant. A release without withdrawals keeps it, and ignores it.
 //!
 //! ```text
-//! NUL "t1" NUL NUL "w1" NUL kind letter NUL tenant, "*" or nothing NUL stamp NUL name
+//! NUL "t1" NUL NUL "w1" NUL kind letter [":" auth source] NUL tenant, "*" or nothing NUL stamp NUL name
 //! ```
 
 use crate::tenants::{RECORD_PREFIX, Record};
@@ -25,6 +25,8 @@ pub struct Publisher {
     pub kind: NameKind,
     name: Box<str>,
     pub tenancy: Tenancy,
+    /// The auth source in which the name is meant, empty for the default one. `None`: in any, as for a ban.
+    pub source: Option<Box<str>>,
 }
 
 /// Which name of a client is meant.
@@ -53,6 +55,15 @@ impl Publisher {
             kind,
             name: Self::shorten(name).into(),
             tenancy,
+            source: None,
+        }
+    }
+
+    #[must_use]
+    pub fn in_source(self, source: Option<&str>) -> Self {
+        Self {
+            source: source.map(Into::into),
+            ..self
         }
     }
 
@@ -102,18 +113,17 @@ impl Record for Withdrawal {
             Tenancy::Tenant(name) => name,
             Tenancy::Any => "*",
         };
-        let stamp = self.stamp;
-        format!("{RECORD_PREFIX}{VERSION_1}{kind}\0{tenant}\0{stamp}\0{name}")
+        let (stamp, source) = (self.stamp, self.publisher.source.as_ref());
+        let source = source.map(|name| format!(":{name}")).unwrap_or_default();
+        format!("{RECORD_PREFIX}{VERSION_1}{kind}{source}\0{tenant}\0{stamp}\0{name}")
     }
 
     fn of_entry(entry: &str) -> Option<Self> {
         use NameKind::{ClientId, ProvedUsername, Username};
         let fields = entry.strip_prefix(RECORD_PREFIX)?.strip_prefix(VERSION_1)?;
         let mut fields = fields.splitn(4, '\0');
-        let (letter, mut kinds) = (
-            fields.next()?,
-            [ClientId, Username, ProvedUsername].into_iter(),
-        );
+        let (letter, source) = fields.next()?.split_at_checked(1)?;
+        let mut kinds = [ClientId, Username, ProvedUsername].into_iter();
         let kind = kinds.find(|kind| kind.letter() == letter)?;
         let tenancy = match fields.next()? {
             "" => Tenancy::Outside,
@@ -122,7 +132,8 @@ impl Record for Withdrawal {
         };
         Some(Self {
             stamp: fields.next()?.parse().ok()?,
-            publisher: Publisher::new(kind, fields.next()?, tenancy),
+            publisher: Publisher::new(kind, fields.next()?, tenancy)
+                .in_source(source.strip_prefix(':')),
         })
     }
 }
@@ -135,18 +146,37 @@ mod tests {
     #[test]
     fn version_1_is_read_and_written_and_is_no_other_record() {
         // as version 1 stores them, with `|` for U+0000; never edit these
-        for (stored, kind, tenancy) in [
-            ("|t1||w1|c||17|ann", NameKind::ClientId, Tenancy::Outside),
-            ("|t1||w1|p|*|17|ann", NameKind::ProvedUsername, Tenancy::Any),
+        let acme = Tenancy::of(Some("acme"));
+        for (stored, kind, tenancy, source) in [
             (
-                "|t1||w1|u|acme|17|ann",
-                NameKind::Username,
-                Tenancy::of(Some("acme")),
+                "|t1||w1|c||17|ann",
+                NameKind::ClientId,
+                Tenancy::Outside,
+                None,
+            ),
+            (
+                "|t1||w1|p|*|17|ann",
+                NameKind::ProvedUsername,
+                Tenancy::Any,
+                None,
+            ),
+            ("|t1||w1|u|acme|17|ann", NameKind::Username, acme, None),
+            (
+                "|t1||w1|c:||17|ann",
+                NameKind::ClientId,
+                Tenancy::Outside,
+                Some(""),
+            ),
+            (
+                "|t1||w1|p:staff|*|17|ann",
+                NameKind::ProvedUsername,
+                Tenancy::Any,
+                Some("staff"),
             ),
         ] {
             let stored = stored.replace('|', "\0");
             let withdrawal = Withdrawal {
-                publisher: Publisher::new(kind, "ann", tenancy),
+                publisher: Publisher::new(kind, "ann", tenancy).in_source(source),
                 stamp: 17,
             };
             assert_eq!(withdrawal.entry(), stored);

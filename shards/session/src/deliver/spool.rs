@@ -9,11 +9,11 @@ use crate::outgoing::Outgoing;
 
 impl Session {
     /// Queues a message whatever the limits are, under the sequence number `seq` or the next free one.
-    pub fn append(&mut self, outgoing: &mut Outgoing<'_>, seq: u64) {
+    pub fn append(&mut self, outgoing: &mut Outgoing<'_>, seq: u64, ids: &[u32]) {
         let grant = Grant {
             qos: QoS::AtLeastOnce,
             retain: false,
-            ids: &[],
+            ids,
             group: None,
         };
         self.next_seq = self.next_seq.max(seq);

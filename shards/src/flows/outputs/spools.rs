@@ -110,7 +110,7 @@ impl Shard {
             Some(Layout::Log) => state.last_seq() + number,
             _ => number,
         };
-        state.append(&mut outgoing, seq);
+        state.append(&mut outgoing, seq, &[]);
         if state.is_paged() {
             self.page_out(session, outgoing.id(), message.size());
         }

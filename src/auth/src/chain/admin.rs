@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use corqtt_port::auth::withdrawal::{NameKind, Publisher, Tenancy};
+use corqtt_settings::sources::DEFAULT_SOURCE;
 use corqtt_settings::{AuthWay, CertificateTenant};
 use corqtt_topics::acl::Action;
 
@@ -147,10 +148,14 @@ impl Chain {
         if listeners().any(|own| own.auth.unwrap_or(mode) == AuthWay::ClientId) {
             kinds.push(NameKind::ClientId);
         }
+        let source = match &*self.sources[self.primary].0 {
+            DEFAULT_SOURCE => "",
+            name => name,
+        };
         let mut publishers = Vec::new();
         for tenancy in tenancies {
-            publishers
-                .extend((kinds.iter()).map(|kind| Publisher::new(*kind, key, tenancy.clone())));
+            let named = |kind: &NameKind| Publisher::new(*kind, key, tenancy.clone());
+            publishers.extend(kinds.iter().map(|kind| named(kind).in_source(Some(source))));
         }
         Ok(publishers)
     }

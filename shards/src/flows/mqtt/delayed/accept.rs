@@ -12,7 +12,7 @@ use corqtt_port::kernel::wall_ms;
 use corqtt_session::{Frame, Outgoing};
 
 use crate::caller::{Outcome, ReplyTo, reply};
-use crate::delayed::{Delay, DelayedId, Entry, Schedule};
+use crate::delayed::{Delay, DelayedId, Entry, Schedule, SourceHash};
 use crate::observe::feed::Client;
 use crate::routed::{Routed, Source};
 use crate::shard::Shard;
@@ -29,6 +29,7 @@ struct Offer<'a> {
     expiry_secs: Option<u32>,
     publisher: Client<'a>,
     is_user_proved: bool,
+    source: Option<SourceHash>,
     /// The message must not enter a queue that the cluster would not adopt.
     needs_claim: bool,
 }
@@ -95,6 +96,11 @@ impl Shard {
                 username: &username,
             },
             is_user_proved: self.publisher_names(session).username.is_some(),
+            source: Some(SourceHash::of(
+                namespace::split_user(state.qualified_user())
+                    .0
+                    .unwrap_or_default(),
+            )),
             // a held PUBLISH is lost if its client leaves, which it may do at once after QoS 0
             needs_claim: publish.qos > QoS::AtMostOnce,
         };
@@ -174,6 +180,7 @@ impl Shard {
                 username: "",
             },
             is_user_proved: false,
+            source: None,
             needs_claim: false,
         };
         let stored = self
@@ -227,6 +234,7 @@ impl Shard {
             client_id: offer.publisher.id,
             username: offer.publisher.username,
             is_user_proved: offer.is_user_proved,
+            source: offer.source,
             expiry_secs: offer.expiry_secs,
             message: offer.message,
         };
@@ -248,7 +256,7 @@ impl Shard {
         if !self.tenant_takes(queue, outgoing, false, &Routed::default()) {
             return Err(NotStored::NoRoom);
         }
-        self.append_delayed(queue, turn, outgoing);
+        self.append_delayed(queue, turn, outgoing, entry.ids());
         let (due_ms, due_unix_ms) = match by_unix_time {
             true => (now_ms + (schedule.due_ms - unix_ms), schedule.due_ms),
             false => (schedule.due_ms, self.config.calendar.shown(schedule.due_ms)),

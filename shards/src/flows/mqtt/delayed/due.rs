@@ -81,7 +81,7 @@ impl Shard {
             return self.delayed.first_turn(queue) != Some(turn);
         };
         let topic = CompactString::new(first.message.topic.as_str());
-        let below = Entry::read(first.message).and_then(|entry| {
+        let below = Entry::read(first.message, first.ids).and_then(|entry| {
             let next = entry.schedule.level_after(level)?;
             Some((next, entry.turn(next)))
         });
@@ -96,7 +96,8 @@ impl Shard {
         let is_claimed = self.delayed.is_claimed(to);
         if is_claimed && let Some(first) = self.pop_delayed(from) {
             let mut frame = Frame::default();
-            self.append_delayed(to, turn, &mut Outgoing::held(&first.message, &mut frame));
+            let mut outgoing = Outgoing::held(&first.message, &mut frame);
+            self.append_delayed(to, turn, &mut outgoing, first.ids());
         }
         is_claimed
     }
@@ -108,7 +109,7 @@ impl Shard {
             && let Some(first) = self.pop_delayed(queue)
             && !self.drops_for_deleted_tenant(topic)
         {
-            match Entry::read(first.message.as_ref()) {
+            match Entry::read(first.message.as_ref(), first.ids()) {
                 Some(entry) if self.node.withdrawals().covers(&entry) => {
                     self.metrics.count_drop(DropReason::LoginWithdrawn);
                 }

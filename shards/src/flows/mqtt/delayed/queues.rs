@@ -95,11 +95,12 @@ impl Shard {
         session: SessionSlot,
         turn: Turn,
         outgoing: &mut Outgoing<'_>,
+        ids: &[u32],
     ) {
         outgoing.set_single(true);
         outgoing.set_id(self.persistence.next_message_id(self.me));
         let window_bytes = self.delay_window_bytes(session);
-        self.sessions[session].session.append(outgoing, 0);
+        self.sessions[session].session.append(outgoing, 0, ids);
         self.delayed.note_appended(session, turn, self.now.mono_ms);
         // while the message is in memory, since it may be the first
         self.measure_delay_queue(session);
