@@ -322,7 +322,7 @@ impl Admin {
     ) -> Result<(), EditError> {
         let roles = edit.new_roles().unwrap_or_default();
         node_roles.check(roles).map_err(EditError::Invalid)?;
-        // a node of 0.7.0 would refuse the old password
+        // a node of 0.7.0 would refuse the new password
         if let (Edit::Changeover { .. }, Some(cluster)) = (&edit, &cluster)
             && cluster.protocol_level() < ProtocolLevel::OLD_PASSWORDS
         {

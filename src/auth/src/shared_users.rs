@@ -10,6 +10,7 @@
 //! The roles and common rules follow the same rules; see [`definitions`].
 
 mod baseline;
+mod changeovers;
 pub(super) mod definitions;
 pub(super) mod imports;
 mod latest;

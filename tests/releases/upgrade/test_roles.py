@@ -75,3 +75,20 @@ def test_files_that_differ_stay_in_force_until_the_operator_acts(nodes, remedy):
         nodes.reload(2)
     await_fact(lambda: nodes.api().request("PUT", VALVE, {"publish_rate": 1}).status == 200, "the roles are shared")
     assert [nodes.api(place).get(ROLES)[-1]["publish_rate"] for place in range(3)] == [1] * 3
+
+
+def test_an_old_password_that_a_file_keeps_works_at_every_node_throughout(nodes):
+    def admitted(password):
+        return [place for place in range(3) if nodes.admits(place, "ann", password)]
+
+    for place in range(3):
+        nodes[place].stop()
+        nodes.cluster.settings["program"] = None
+        nodes.start_again(place)
+        if place == 0:
+            nodes.passwd(0, "ann", "--keep-old=1h", password="second")
+            nodes.reload(0)
+            nodes.await_one(0, "ann", "second", admit=True)
+            # all nodes have put the edit in force once they have a later change
+            nodes.api().post(USERS, {"username": "bob", "password": "bob", "allow": True})
+        assert (admitted("first"), admitted("second")) == ([0, 1, 2], list(range(place + 1)))

@@ -7,6 +7,7 @@ use corqtt_cluster::Proposer;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use super::changeovers;
 use crate::passwd::definitions::Definitions;
 use crate::passwd::edit::Entry;
 
@@ -22,7 +23,7 @@ const DIGEST_BYTES: usize = 16;
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Change {
     /// The whole entry of a key of a users file.
-    File(String, Entry),
+    File(String, #[serde(with = "changeovers")] Entry),
     /// A key that has changed in a server.
     Server(String),
     /// The keys of the parts of all imports that count. See [`super::imports`].
