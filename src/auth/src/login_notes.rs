@@ -10,6 +10,9 @@ const WITHDRAWN_LOGINS: [&str; 2] = [
     "deleting or disabling a user through the broker, or banning a user or a client id, now drops its delayed messages; to keep them, disable the user in its source instead",
     "the will of a client whose user is deleted or disabled is now published if its last rules allow it; 0.7.0 discarded it",
 ];
+/// What a user takes while its file is read. That is notable from 1/`USERS_PART` of `memory-max` on.
+const USER_BYTES: u64 = 4 << 10;
+const USERS_PART: u64 = 4;
 
 impl Config {
     /// `settings` are those that this was read from.
@@ -23,13 +26,22 @@ impl Config {
                 "no source in auth.sources is named {DEFAULT_SOURCE}; if one of them was this broker's auth.datasource (--auth-ds), give it name: {DEFAULT_SOURCE}, or its users are refused for the sessions that they made then"
             ));
         }
-        let is_on_disk = matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall);
-        // a broker that has never run relies on nothing
-        if !is_on_disk || settings.storage.path.exists() {
+        if settings.may_have_run() {
             notes.extend(WITHDRAWN_LOGINS.map(str::to_owned));
+            notes.extend(self.many_users(settings));
         }
         notes.extend((0..self.sources.len()).filter_map(|at| self.reserved_ids(settings, at)));
         notes
+    }
+
+    /// For users files whose change takes a notable part of `memory-max`.
+    fn many_users(&self, settings: &Settings) -> Option<String> {
+        let files = (self.sources.iter()).filter_map(|(_, file)| file.source.files());
+        let count = files.map(|users| users.names().count() as u64).sum::<u64>();
+        let memory_max = corqtt_platform::memory::limit(settings.limits.memory_bytes);
+        (1..USERS_PART * count * USER_BYTES).contains(&memory_max).then(|| {
+            format!("reading {count} users takes about twice the memory that it took in 0.7.0; leave {} MiB for that under memory-max", (count * USER_BYTES) >> 20)
+        })
     }
 
     /// For a users file whose names become client ids, while other clients choose theirs.

@@ -2,6 +2,7 @@
 //! `--check`: validates the settings, and prints what would run with them.
 
 mod notes;
+mod upgrade;
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -320,11 +321,13 @@ fn add_remarks(
     let of_rules = auth.map(|auth| auth.notes(settings)).unwrap_or_default();
     let of_logins = auth.map(|auth| auth.login_notes(settings));
     let of_defaults = notes::of_settings(settings, bridge.is_some());
+    let of_upgrade = upgrade::notes(settings, bridge.is_some());
     let notes: Vec<_> = notices
         .chain(&expiring)
         .chain(&of_rules)
         .chain(of_logins.iter().flatten())
         .chain(&of_defaults)
+        .chain(&of_upgrade)
         .collect();
     if !notes.is_empty() {
         text.push_str("notes:\n");

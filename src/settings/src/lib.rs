@@ -436,6 +436,12 @@ impl Settings {
         found.map_or("tcp", |listener| listener.socket.protocol())
     }
 
+    /// False only for a new site, whose embedded store has no folder yet.
+    pub fn may_have_run(&self) -> bool {
+        let is_on_disk = matches!(self.storage.way, StorageWay::Redb | StorageWay::Fjall);
+        !is_on_disk || self.storage.path.exists()
+    }
+
     /// Whether the operator has set this key.
     pub fn names(&self, key: &str) -> bool {
         self.named.iter().any(|named| named.name == key)

@@ -32,6 +32,8 @@ PRESENCE, BIRTHS = "$SYS/brokers/+/clients/pump/connected", "$sparkplug/certific
 BIRTH = "spBv1.0/plant/NBIRTH/line1"
 # These stay, because they describe the site and ask for nothing that 0.7.0 did not.
 LASTING = re.compile("whoever reaches|no address is set for HTTP|every change over HTTP needs a login")
+# Every site that has run gets these, since its settings cannot show what its clients do.
+ABOUT_CLIENTS = ("has expired is no longer sent again", "mqtt.shared.max-attempts: 0")
 
 
 class Operator:
@@ -50,7 +52,9 @@ class Operator:
         status, report = check(self.folder, f"--conf={CONF}")
         text = report.partition("\nnotes:\n" if status == 0 else "would not start:\n")[2]
         assert text, report
-        return [line.strip() for line in text.splitlines() if not LASTING.search(line)]
+        assert status != 0 or all(words in text for words in ABOUT_CLIENTS), report
+        lines = (line.strip() for line in text.splitlines() if not LASTING.search(line))
+        return [line for line in lines if not any(words in line for words in ABOUT_CLIENTS)]
 
     def follow(self, *steps):
         """Follows one remark after the other, and checks again each time. Each step must be asked for. Returns what is left."""

@@ -4,16 +4,12 @@
 use corqtt_settings::{
     Address, AuthWay, Limit, ListenerSettings, ListenerSocket, Settings, StorageWay,
 };
-use corqtt_topics::Strategy;
 
 pub(super) fn of_settings(settings: &Settings, has_kafka: bool) -> Vec<String> {
     let mut notes = socket_notes(settings);
     notes.extend(local_callers_note(settings));
     notes.extend(memory_store_notes(settings, has_kafka));
     notes.extend(unbounded_queue_note(settings));
-    notes.extend(retained_memory_note(settings));
-    notes.extend(refusal_note(settings, has_kafka));
-    notes.extend(group_notes(settings));
     notes
 }
 
@@ -86,19 +82,6 @@ fn memory_store_notes(settings: &Settings, has_kafka: bool) -> Vec<String> {
     notes
 }
 
-/// Tells a site with outputs what becomes of a refused message.
-fn refusal_note(settings: &Settings, has_kafka: bool) -> Option<String> {
-    let has_receiver = has_kafka
-        || !settings.events.webhooks.is_empty()
-        || !settings.sinks.is_empty()
-        || (settings.mqtt_bridges.iter()).any(|bridge| !bridge.outbound.is_empty());
-    has_receiver.then(|| {
-        "a message that an output's receiver refuses becomes a dead letter at once, and loses its place in the order if it is accepted later; \
-         dead letters that fill half of their output's share stop its queue, so delete or resend them, or give the output drop-oldest"
-            .to_owned()
-    })
-}
-
 /// Names the settings with which one abandoned session can fill the store before `queued-bytes` trims its queue.
 fn unbounded_queue_note(settings: &Settings) -> Option<String> {
     let limits = &settings.limits;
@@ -114,35 +97,4 @@ fn unbounded_queue_note(settings: &Settings) -> Option<String> {
         "one offline client's queue can fill {room}, and publishers are then refused; set mqtt.limits.queued-bytes below that, or limit each \
          queue with queue-bytes"
     ))
-}
-
-/// Names a `memory-max` of which the store takes so much that small retained messages get less than three quarters.
-fn retained_memory_note(settings: &Settings) -> Option<String> {
-    const SMALL_BYTES: u64 = 1152 << 20;
-    let memory_max = corqtt_platform::memory::limit(settings.limits.memory_bytes);
-    let is_small = (1..SMALL_BYTES).contains(&memory_max);
-    (is_small && settings.storage.way != StorageWay::Memory).then(|| {
-        "retained messages leave a part of memory-max to the store; raise it if they take more than a third of it".to_owned()
-    })
-}
-
-/// Tells a site that has settings for shared groups what has changed for their jobs.
-fn group_notes(settings: &Settings) -> Vec<String> {
-    let groups = &settings.mqtt.groups;
-    let has_groups = !groups.declared.is_empty()
-        || (settings.named.iter()).any(|named| named.name.starts_with("mqtt.shared."));
-    let mut notes = Vec::new();
-    if has_groups
-        && (groups.attempts_max > 0 || groups.attempts_maxima.values().any(|max| *max > 0))
-    {
-        notes.push("a shared group's job becomes a dead letter after max-attempts, or after ack-timeout if no worker may get it, even if no other job succeeds; \
-            so an outage that crashes every worker sets jobs aside, unless you write mqtt.shared.max-attempts: 0".to_owned());
-    }
-    for (name, window) in groups.windows.iter().filter(|(_, window)| *window > 1) {
-        let strategy = groups.strategies.get(name).unwrap_or(&groups.strategy);
-        if matches!(strategy, Strategy::HashClient | Strategy::HashTopic) {
-            notes.push(format!("group {name}: one key takes at most half of the window of {window}; a worker that acknowledges only full batches needs a window of two batches"));
-        }
-    }
-    notes
 }
