@@ -8,7 +8,7 @@ use std::ops::{Index, IndexMut};
 
 use corqtt_port::mailbox::Sender;
 use corqtt_port::routes::RetainedPage;
-use corqtt_topics::{Interest, ShardId, StreamSet};
+use corqtt_topics::{Interest, LARGE_PAYLOAD_BYTES_MIN, ShardId, StreamSet};
 use smallvec::SmallVec;
 
 use crate::config::Config;
@@ -85,6 +85,17 @@ impl OutboundStreams {
         let local = (self.active & self.local).iter().map(|to| &self[to]);
         let retaining = local.filter(|stream| stream.has_unconfirmed_retain());
         retaining.map(|stream| stream.outstanding().bytes).sum()
+    }
+
+    /// About what the streams to peers have copied (bytes). They share the larger payloads, which are counted by themselves.
+    #[inline]
+    pub(crate) fn copied_bytes(&self) -> usize {
+        let volumes = (self.active - self.local)
+            .iter()
+            .map(|to| self[to].outstanding());
+        let copied =
+            volumes.map(|each| each.bytes.min(each.items * LARGE_PAYLOAD_BYTES_MIN as u64));
+        copied.sum::<u64>() as usize
     }
 
     /// Sends all batches. Those with retained messages go first, so that a client that has seen a message and then

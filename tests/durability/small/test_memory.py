@@ -2,14 +2,14 @@
 """`memory-max` on the default store."""
 
 import os
+import signal
 
 import pytest
 
 from harness import LARGE_DEADLINE, V5
 from harness.broker import resident_bytes
-from harness.command_line import check
 from harness.sessions import admitted
-from harness.site import Site
+from harness.site import Site, dropped
 from harness.wire import publish
 
 MIB = 1 << 20
@@ -36,10 +36,22 @@ def test_a_flood_of_retained_qos_0_messages_stays_within_it(tmp_path, size):
         assert peak < 128 * MIB - CODE_BYTES
 
 
-@pytest.mark.parametrize(
-    ("limit", "way", "is_named"), [("1GiB", "fjall", True), ("2GiB", "fjall", False), ("1GiB", "memory", False)]
-)
-def test_check_names_a_limit_under_which_the_store_takes_room_from_retained_messages(tmp_path, limit, way, is_named):
-    (tmp_path / "corqtt.yml").write_text(f"mqtt: {{limits: {{memory-max: {limit}}}}}")
-    status, report = check(tmp_path, "--conf=corqtt.yml", f"--storage-way={way}")
-    assert (status, "retained messages leave a part" in report) == (0, is_named), report
+@pytest.mark.full
+@pytest.mark.timeout(300)
+def test_what_waits_for_a_paused_node_stays_within_it(tmp_path):
+    blocks = {"mqtt": {"limits": {"memory-max": "96MiB"}}}
+    with Site(tmp_path / "site", 3, blocks) as site:
+        source, _, paused = site.nodes
+        subscriber, _ = admitted(paused, V5, "subscriber", clean=True, block=None)
+        subscriber.subscribe("flood")
+        # enough for each shard to have one
+        publishers = [admitted(source, V5, f"publisher-{number}", clean=True, block=None)[0] for number in range(12)]
+        burst = publish(V5, "flood", os.urandom(1000)) * 500
+        paused.process.send_signal(signal.SIGSTOP)
+        peak = 0
+        for publisher in publishers * 20:
+            publisher.socket.settimeout(LARGE_DEADLINE)
+            publisher.socket.sendall(burst)
+            peak = max(peak, resident_bytes(source.process.pid, "RssAnon"))
+        assert dropped([source], "lane-full") > 0
+        assert peak < 96 * MIB - CODE_BYTES

@@ -4,8 +4,6 @@
 `scripts/measure.sh hostile` runs them in full, beside a probe.
 """
 
-import dataclasses
-
 import pytest
 
 from harness.broker import external
@@ -20,8 +18,6 @@ def test_others_are_served_throughout(name):
     if external() is not None:
         pytest.skip("needs a broker of its own settings")
     attack = ATTACKS[name]
-    if name == "retained-heavy":
-        attack = dataclasses.replace(attack, store="memory")
     target = Target(attack, small=True)
     try:
         with witnessed(target, newcomers=attack.newcomers) as witness, Attacker(target) as attacker:

@@ -37,7 +37,7 @@ OVER_QUIC = [name for name, attack in ATTACKS.items() if not attack.listeners]
 @contextlib.contextmanager
 def attacked(attack):
     """A broker that serves a TCP and a QUIC client throughout the block, stays within memory-max, and ends well."""
-    target = Target(dataclasses.replace(attack, listeners=("quic",), store="memory"), small=True)
+    target = Target(dataclasses.replace(attack, listeners=("quic",)), small=True)
     try:
         over_quic = target.endpoints[1]
         with witnessed(target, newcomers=attack.newcomers) as tcp, witnessed(over_quic, newcomers=False) as quic:

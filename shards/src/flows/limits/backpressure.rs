@@ -111,6 +111,9 @@ impl Shard {
         let mut needs = Needs::new();
         if publish.qos > QoS::AtMostOnce && !is_delayed {
             needs = self.needs(topic, size, publish.retain);
+        } else if publish.retain && !is_delayed {
+            let peers = self.cluster.replica().linked_streams().into_iter();
+            needs.extend(peers.map(|peer| (Destination::Peer(peer), size as u64 + MESSAGE_BYTES)));
         }
         if is_stored {
             needs.push((Destination::Store, size as u64 + MESSAGE_BYTES));

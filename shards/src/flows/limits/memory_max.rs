@@ -2,14 +2,14 @@
 //! Enforces `memory-max`: counts what clients make this shard hold, and acts when the node holds too much.
 //!
 //! The count covers read and output buffers, queues, messages in flight, topic aliases, sessions, subscriptions, retained
-//! messages, and payloads from 2 KiB on. Each part keeps its own sum. A turn adds those few sums, and reports a noticeable
+//! messages, the streams to peers, and payloads from 2 KiB on. Each part keeps its own sum. A turn adds those few sums, and reports a noticeable
 //! change to the other shards, so nothing is scanned.
 //!
 //! The allocator keeps some freed memory: one small live block can pin 64 MiB. The shards therefore ask the kernel for the
 //! process's memory now and then, and count the excess too.
 
 use corqtt_codec::{Message, ReasonCode, TopicFilter};
-use corqtt_topics::{ClientKey, LARGE_PAYLOAD_BYTES_MIN};
+use corqtt_topics::{ClientKey, LARGE_PAYLOAD_BYTES_MIN, ShardId};
 
 use crate::limited::Limited;
 use crate::limits::memory::PROCESS_BYTES;
@@ -47,6 +47,9 @@ const LONG_TOPIC_BYTES: usize = 1024;
 /// A store that is written at full speed takes so many times the memory for pages. Retained messages leave that free, as long
 /// as they still get half of the usable `memory-max`.
 const STORE_TIMES: u64 = 2;
+/// From this percentage of the usable `memory-max` on, a stream to a peer with `SHORT_STREAM_BYTES` takes no QoS 0 message.
+const STREAM_PERCENT: u64 = 50;
+const SHORT_STREAM_BYTES: u64 = 4 << 20;
 /// While memory is full, a client may still have this many subscriptions, with filters of up to `SHORT_FILTER_BYTES`.
 const FEW_SUBSCRIPTIONS: usize = 100;
 const SHORT_FILTER_BYTES: usize = 256;
@@ -60,6 +63,7 @@ impl Shard {
             + self.limits.overflows().held_bytes()
             + corqtt_session::held_bytes()
             + self.persistence.pager().uncommitted_bytes()
+            + self.outbound.copied_bytes()
             + self.sessions.count() * SESSION_BYTES
             + self.router.memory_bytes(self.me)
             + self.retained.memory_bytes()
@@ -246,11 +250,20 @@ impl Shard {
             true => STORE_TIMES * pager.limits().memory_bytes as u64,
             false => 0,
         };
-        let bytes_max =
-            (maximum / 100 * percent).min(maximum.saturating_sub(store_bytes).max(maximum / 2));
+        // a flood also fills the streams to two peers
+        let stream_bytes = u64::from(self.cluster.is_on()) * 2 * SHORT_STREAM_BYTES;
+        let left = maximum.saturating_sub(store_bytes + stream_bytes);
+        let bytes_max = (maximum / 100 * percent).min(left.max(maximum / 2));
         let is_there =
             held + more as u64 <= bytes_max && (!is_large || self.memory_below(100).is_ok());
         is_there.then_some(()).ok_or(Limited::MemoryRetained)
+    }
+
+    /// Whether there is memory for a QoS 0 message in the stream to a peer. Nothing slows its publisher.
+    #[inline]
+    pub(crate) fn has_memory_for_stream(&self, to: ShardId) -> bool {
+        self.outbound[to].outstanding().bytes < SHORT_STREAM_BYTES
+            || self.memory_below(STREAM_PERCENT).is_ok()
     }
 
     /// Whether there is memory for a subscription. An existing one always passes, and so does a short filter of a client

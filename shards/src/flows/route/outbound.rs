@@ -139,6 +139,10 @@ impl Shard {
         }
         let publisher = publisher.client_id_hash;
         let is_linked = self.is_reachable(to.stream);
+        let lacks_memory = is_node
+            && message.qos == QoS::AtMostOnce
+            && to.retained.is_none()
+            && !self.has_memory_for_stream(to.stream);
         let stream = &mut self.outbound[to.stream];
         let is_full = if is_node && is_linked && message.qos > QoS::AtMostOnce {
             // backpressure slows this node's clients, so only messages from other sources need a limit on a live peer's
@@ -147,7 +151,7 @@ impl Shard {
         } else {
             // messages that nobody waits for use at most half of the stream to a peer that is down, which leaves room for
             // those of persistent sessions
-            stream.is_full() || !is_linked && !waits && stream.is_half_full()
+            lacks_memory || stream.is_full() || !is_linked && !waits && stream.is_half_full()
         };
         if is_full
             && (is_node || message.qos == QoS::AtMostOnce)
