@@ -2,7 +2,7 @@
 //! What a session knows as a member of shared groups: a window for each, and the packet ids of returned messages.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use corqtt_codec::PacketId;
@@ -12,6 +12,8 @@ use crate::window::Window;
 
 /// With more packet ids than this, those of earlier returns are used again.
 const RETURNED_MAX: usize = 16_384;
+/// Each retired packet id takes a row in the store.
+const RETIRED_MAX: usize = 4096;
 
 thread_local! {
     static BYTES: Cell<usize> = const { Cell::new(0) };
@@ -44,6 +46,8 @@ pub(crate) struct Memberships {
     pub(crate) conduct: Conduct,
     /// The client may still acknowledge these.
     returned: BTreeSet<PacketId>,
+    /// Those of `returned` whose QoS 2 exchange stays open at the client, oldest first.
+    retired: VecDeque<PacketId>,
     /// The time of the acknowledgements that are being handled (monotonic ms).
     pub(crate) now_ms: u64,
     away_since_ms: Option<u64>,
@@ -68,11 +72,17 @@ impl Memberships {
             prune_at: 0,
             conduct: Conduct::default(),
             returned: BTreeSet::new(),
+            retired: VecDeque::new(),
             now_ms: 0,
             away_since_ms: None,
             held: 0,
             bytes: 0,
         })
+    }
+
+    /// For a session that is being restored. Its first group takes the place of the empty name.
+    pub(crate) fn unnamed() -> Box<Self> {
+        Self::new(&Arc::default())
     }
 
     pub(crate) fn window(&self, group: &str) -> Option<&Window> {
@@ -92,7 +102,7 @@ impl Memberships {
 
     #[inline(never)]
     fn find_or_insert(&mut self, group: &Arc<str>) -> &mut Window {
-        if self.first.0 == *group {
+        if self.first.0 == *group || self.first.0.is_empty() {
             self.first.0 = group.clone();
             return &mut self.first.1;
         }
@@ -100,7 +110,8 @@ impl Memberships {
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = &Arc<str>> {
-        std::iter::once(&self.first.0).chain(self.others.keys())
+        let first = Some(&self.first.0).filter(|group| !group.is_empty());
+        first.into_iter().chain(self.others.keys())
     }
 
     /// The unacknowledged messages of all groups.
@@ -190,9 +201,20 @@ impl Memberships {
 
     pub(crate) fn reserve_packet_ids(&mut self, ids: &[PacketId]) {
         if self.returned.len() + ids.len() > RETURNED_MAX {
-            self.returned.clear();
+            self.returned = self.retired_ids().collect();
         }
         self.returned.extend(ids.iter().take(RETURNED_MAX));
+    }
+
+    /// Returns the id that is no longer retired.
+    pub(crate) fn retire_packet_id(&mut self, id: PacketId) -> Option<PacketId> {
+        self.returned.insert(id);
+        self.retired.push_back(id);
+        (self.retired.len() > RETIRED_MAX).then(|| self.retired.pop_front())?
+    }
+
+    pub(crate) fn retired_ids(&self) -> impl Iterator<Item = PacketId> {
+        self.retired.iter().copied()
     }
 
     #[inline]

@@ -69,6 +69,7 @@ pub(crate) mod mqtt {
     pub(crate) mod bridge;
     pub(crate) mod connect;
     pub(crate) mod delayed;
+    pub(crate) mod marks;
     pub(crate) mod naming;
     pub(crate) mod overlapping;
     pub(crate) mod packets;

@@ -7,7 +7,7 @@
 //! |---|---|---|---|
 //! | 1 | The time of arrival | The same | The same |
 //! | 2 | The bucket in 12 bits, and above it the declines; left out if 0 | The same, always present | The same |
-//! | 3 | | The flags, and 2 in the highest 8 bits | The same, so that release 0.7.0 reads the words that it knows |
+//! | 3 | | The flags, and 2 in the highest 8 bits | The same, so that release 0.7.0 reads the words that it knows; the refusal in bits 8 to 15 |
 //! | 4 | | The ticket | The same |
 //! | 5 | | The attempts in the low 16 bits; left out if 0 | The same |
 //! | 6 and 7 | | The time of the first attempt, which is no longer read | 0, or left out |
@@ -29,6 +29,7 @@ const VERSION: u32 = 2;
 const VERSION_SHIFT: u32 = 24;
 const LACKS_BUCKET: u32 = 1;
 const IS_COPY: u32 = 2;
+const REFUSAL_SHIFT: u32 = 8;
 /// Stands for an unknown time of arrival.
 const NO_TIME: u32 = Peeked::IDENTIFIER_MAX + 1;
 
@@ -48,6 +49,8 @@ pub(crate) struct JobRecord {
     pub(crate) declined_secs: u32,
     /// How often a member's connection has ended while it held the job.
     pub(crate) attempts: u16,
+    /// The reason code with which a member has refused the job; 0 if none has.
+    pub(crate) refusal: u8,
     /// With a member of an ordered group: what its shard knows the loan by. Otherwise 0.
     pub(crate) ticket: u32,
     /// With a member of an ordered group: the group's owner has the job too.
@@ -101,6 +104,7 @@ impl JobRecord {
             bucket: format_1.bucket.filter(|_| word(2) & LACKS_BUCKET == 0),
             declined_secs: word(7),
             attempts: word(4) as u16,
+            refusal: (word(2) >> REFUSAL_SHIFT) as u8,
             ticket: word(3),
             is_copy: word(2) & IS_COPY != 0,
             ..format_1
@@ -118,8 +122,9 @@ impl JobRecord {
     #[inline]
     pub(crate) fn words(self) -> Words {
         let key = u32::from(self.bucket.unwrap_or(0)) | u32::from(self.declines) << BUCKET_BITS;
-        let flags =
-            (u32::from(self.bucket.is_none()) * LACKS_BUCKET) | (u32::from(self.is_copy) * IS_COPY);
+        let flags = (u32::from(self.bucket.is_none()) * LACKS_BUCKET)
+            | (u32::from(self.is_copy) * IS_COPY)
+            | (u32::from(self.refusal) << REFUSAL_SHIFT);
         let (attempts, declined) = (u32::from(self.attempts), self.declined_secs);
         let (time, version) = (self.arrived_secs.max(NO_TIME), VERSION << VERSION_SHIFT);
         let words = [
@@ -169,11 +174,16 @@ mod tests {
             declines,
             declined_secs: 0,
             attempts,
+            refusal: 0,
             ticket,
             is_copy: ticket > 0,
         };
         let declined = JobRecord {
             declined_secs: SECS + 1,
+            ..record(Some(0), 0, 0, 0)
+        };
+        let refused = JobRecord {
+            refusal: 0x83,
             ..record(Some(0), 0, 0, 0)
         };
         for (job, words) in [
@@ -182,6 +192,7 @@ mod tests {
             (record(Some(7), 0, 0, 9), &[SECS, 7, 0x0200_0002, 9]),
             (record(None, 0, 19, 0), &[SECS, 0, 0x0200_0001, 0, 19]),
             (declined, &[SECS, 0, 0x0200_0000, 0, 0, 0, 0, SECS + 1]),
+            (refused, &[SECS, 0, 0x0200_8300, 0]),
         ] {
             assert_eq!(*job.words(), *words);
             assert_eq!(JobRecord::of_entry(words), job);

@@ -28,15 +28,17 @@ pub(crate) enum Kind {
     Home,
     /// New messages of an ordered group that have found no home.
     Pending,
-    /// Messages that no connected member may read. They are not served.
+    /// Messages that no connected member may read.
     Declined,
+    /// Jobs that MQTT lets no member have again, and whose dead letters wait for room.
+    Refused,
 }
 
 /// The largest number in the twelve digits of an id.
 const NUMBER_MAX: u64 = (1 << 48) - 1;
 
 impl Kind {
-    const LETTERS: [(Self, char); 7] = [
+    const LETTERS: [(Self, char); 8] = [
         (Self::Head, SessionKind::HEAD_LETTER),
         (Self::Front, 'f'),
         (Self::Inherited, 'b'),
@@ -44,7 +46,13 @@ impl Kind {
         (Self::Home, 'h'),
         (Self::Pending, 'p'),
         (Self::Declined, 'd'),
+        (Self::Refused, 'r'),
     ];
+
+    /// Whether members get its messages.
+    pub(crate) const fn is_served(self) -> bool {
+        !matches!(self, Self::Declined | Self::Refused)
+    }
 
     /// The client id for a new segment of the group `filter`. The ids of one kind sort by their `stamp`, which is the time; those
     /// of front segments sort the other way round.

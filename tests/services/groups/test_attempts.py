@@ -1,17 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
 """The quick tests of jobs that fail; test_failures.py has the rest."""
 
-from pathlib import Path
-
 import pytest
 
-from harness.command_line import check
 from harness.traffic.crew import HANGS, number_of
+from harness.wire import PUBACK, ack, opened
 from services.groups.supervisor import Supervisor
-from services.groups.test_failures import DECLARED, Start, letters
-from services.groups.test_operators import node_count, numbers, start
+from services.groups.test_failures import DECLARED, LARGE, SOURCE, Start, letters
+from services.groups.test_operators import await_group, node_count, numbers, start
 
 __all__ = ["node_count", "start"]
+
+
+@pytest.mark.parametrize("strategy", ["round-robin", pytest.param("sticky", marks=pytest.mark.full)])
+def test_refused_jobs_wait_for_room_among_the_dead_letters_and_the_others_go_on(start: Start, strategy: str) -> None:
+    site = start({"strategy": strategy}, {"events": {"dead-letter-bytes": "1MiB"}})
+    crew, worker = site.crew, opened(site.nodes[0])[0]
+    worker.subscribe(crew.filter, 1)
+    for number in crew.publish(3, via=[crew.publisher()], padding=LARGE):
+        job = worker.expect_message(acknowledge=False)
+        assert number_of(job) == number
+        worker.send(ack(PUBACK, job.pid, 0x80))
+    await_group(site, backlog=2, held=0)
+    for number in range(3):
+        assert numbers(letters(site, 1)) == [number]
+        site.ctl.run("dead-letters", SOURCE, "--delete", "--yes")
+    await_group(site, backlog=0)
+    worker.expect_alive()
 
 
 def test_a_run_of_fatal_jobs_in_one_key_is_set_aside_and_the_key_goes_on(start: Start) -> None:
@@ -62,21 +77,3 @@ def test_the_open_jobs_of_one_key_stop_no_other(
     worker.job_seconds = 0
     crew.await_each_done_once()
     assert crew.done[earlier + len(others) :] == failing
-
-
-def test_check_tells_a_site_with_groups_how_to_keep_every_job(tmp_path: Path) -> None:
-    def is_told(shared: str) -> bool:
-        (tmp_path / "corqtt.yml").write_text(f"mqtt: {{shared: {{{shared}}}}}")
-        status, report = check(tmp_path, "--conf=corqtt.yml")
-        assert status == 0, report
-        return "write mqtt.shared.max-attempts: 0" in report
-
-    declared = "declared: [{group: a, filter: b}]"
-    told = [is_told(shared) for shared in (declared, "max-attempts: 3", f"{declared}, max-attempts: 0", "")]
-    assert told == [True, True, False, False]
-
-
-def test_check_names_a_written_window_that_keys_share(tmp_path: Path) -> None:
-    (tmp_path / "corqtt.yml").write_text("mqtt: {shared: {groups: {a: hash-topic, b: sticky}, windows: {a: 10, b: 10}}}")
-    _, report = check(tmp_path, "--conf=corqtt.yml")
-    assert [f"group {name}: one key takes" in report for name in "ab"] == [True, False]

@@ -493,19 +493,32 @@ def test_a_job_is_tried_again_until_its_letter_has_room(full: Site) -> None:
     assert numbers(letters(full, 1)) == [1]
 
 
+def assert_only_a_later_job_is_done(site: Site, reason: str) -> None:
+    """Job 1 waits for room, also through a crash."""
+    for restarts in (False, True):
+        if restarts:
+            site.restart("kill")
+            reopen(site)
+        site.crew.workers.clear()
+        site.crew.hire(qos=2, clean=True)
+        site.crew.await_done(site.crew.publish(1, qos=2))
+        await_group(site, backlog=1, held=0)
+    make_room(site)
+    (letter,) = letters(site, 1)
+    assert (numbers([letter]), letter["reason"][: len(reason)]) == ([1], reason)
+    await_group(site, backlog=0, held=0)
+    assert site.crew.done == [2, 3]
+
+
 @pytest.mark.parametrize(("qos", "kind"), [(1, PUBACK), (2, PUBREC)])
-def test_a_refused_job_stays_with_its_worker_until_its_letter_has_room(full: Site, qos: int, kind: int) -> None:
+def test_a_refused_job_goes_to_no_worker_while_its_letter_has_no_room(full: Site, qos: int, kind: int) -> None:
     worker = opened(full.nodes[0])[0]
     worker.subscribe(full.crew.filter, qos)
     full.crew.publish(1, qos=qos, padding=LARGE)
-    worker.send(ack(kind, worker.expect_message(acknowledge=False).pid, 0x80))
+    worker.send(ack(kind, worker.expect_message(acknowledge=False).pid, IMPLEMENTATION_SPECIFIC_ERROR))
     worker.expect_alive()
-    await_group(full, held=1)
-    make_room(full)
-    (letter,) = letters(full, 1)
-    assert (numbers([letter]), letter["reason"].split(":")[0]) == ([1], "refused")
-    await_group(full, backlog=0, held=0)
-    worker.expect_alive()
+    worker.close()
+    assert_only_a_later_job_is_done(full, "refused: 0x83")
 
 
 @pytest.mark.parametrize("full", ["1s"], indirect=True)
@@ -518,15 +531,13 @@ def test_a_job_that_no_member_can_get_waits_until_its_letter_has_room(full: Site
     assert numbers(letters(full, 1)) == [1]
 
 
-def test_the_qos_2_job_of_a_session_that_ends_returns_if_its_letter_has_no_room(full: Site) -> None:
+def test_the_qos_2_job_of_a_session_that_ends_goes_to_no_worker_while_its_letter_has_no_room(full: Site) -> None:
     crew = full.crew
     victim = crew.hire(HANGS, node=full.nodes[0], qos=2, clean=True)
-    job = crew.publish(1, qos=2, padding=LARGE)
+    crew.publish(1, qos=2, padding=LARGE)
     crew.until(lambda: victim.held, "the worker holds the job")
     victim.drop()
-    crew.hire(qos=2)
-    crew.await_done(job)
-    assert count_letters(full) == 1
+    assert_only_a_later_job_is_done(full, "session-ended")
 
 
 def test_a_job_that_is_too_large_for_one_member_goes_to_another(start: Start) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from harness import V311, Deadline, unique
 from harness.site import Site
-from harness.wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, ack, opened, persistent
+from harness.wire import PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, Wire, ack, opened, persistent, publish
 from services.groups.test_failures import DECLARED, IN_A_ROW, SCATTERED, Start, count_letters, has_letters, letters, reopen
 from services.groups.test_operators import await_group, node_count, numbers, start
 
@@ -23,7 +23,7 @@ class Worker:
         self.site, self.fatal, self.id = site, fatal, unique("paho")
         self.done: list[int] = []
         self.crashes = 0
-        self._received: dict[int, int] = {}
+        self.unreleased: dict[int, int] = {}
         self._places = itertools.cycle(site.places)
         self.resume()
         self.wire.subscribe(site.crew.filter, 2, amid_traffic=True)
@@ -36,16 +36,17 @@ class Worker:
         while self.wire.buffered() or select.select([self.wire.socket], [], [], 0 if answers else 0.005)[0]:
             packet = self.wire.receive()
             if packet.kind == PUBLISH:
-                self._received[packet.pid] = int(packet.payload.split()[0])
+                # [MQTT-4.3.3-2] until its PUBREL, a packet id stands for the first message that had it
+                self.unreleased.setdefault(packet.pid, int(packet.payload.split()[0]))
                 answers.append(ack(PUBREC, packet.pid))
                 continue
             assert packet.kind == PUBREL
-            if self._received.get(packet.pid, -1) in self.fatal:
+            if self.unreleased.get(packet.pid, -1) in self.fatal:
                 self.crashes += 1
                 self.wire.close()
                 return self.resume()
-            if packet.pid in self._received:
-                self.done.append(self._received.pop(packet.pid))
+            if packet.pid in self.unreleased:
+                self.done.append(self.unreleased.pop(packet.pid))
             answers.append(ack(PUBCOMP, packet.pid))
         return self.wire.send(*answers)
 
@@ -69,6 +70,7 @@ def work_until(workers: list[Worker], fact: Callable[[], object], seconds: float
         pytest.param("sticky", 40, {10, 11}, id="in-one-key", marks=pytest.mark.full),
         pytest.param("round-robin", 10_000, SCATTERED, id="scattered", marks=pytest.mark.full),
         pytest.param("round-robin", 10_000, IN_A_ROW, id="in-a-row", marks=pytest.mark.full),
+        pytest.param("sticky", 10_000, IN_A_ROW, id="in-a-row-in-one-key", marks=pytest.mark.full),
     ],
 )
 def test_exactly_the_fatal_jobs_become_dead_letters(start: Start, closing, strategy: str, count: int, fatal: set[int]) -> None:
@@ -99,3 +101,30 @@ def test_a_job_keeps_its_message_and_its_attempts_through_a_kill_after_its_pubre
     work_until([worker], has_letters(site, 1))
     (letter,) = letters(site, 1)
     assert (numbers([letter]), letter["reason"], worker.crashes) == ([0], "max-attempts: it came back 6 times", 6)
+
+
+def use_packet_ids(wire: Wire, before: int) -> None:
+    """Has the session's next packet id come just before this one."""
+    wire.subscribe("other", 1)
+    count = 1
+    while count:
+        wire.send(*(publish(V311, "other", qos=1, pid=pid + 1) for pid in range(count)))
+        ids = [packet.pid for packet in [wire.receive() for _ in range(2 * count)] if packet.kind == PUBLISH]
+        wire.send(*(ack(PUBACK, pid) for pid in ids))
+        count = min((before - 2 - ids[-1]) % 65_535, 500)
+
+
+@pytest.mark.full
+def test_no_job_gets_the_packet_id_of_one_that_was_set_aside_after_a_kill_and_a_move(start: Start, closing) -> None:
+    site = start(DECLARED | {"max-attempts": 3})
+    site.crew.publish(1, qos=2)
+    worker = closing(Worker(site, {0}))
+    work_until([worker], has_letters(site, 1))
+    site.restart("kill")
+    reopen(site)
+    worker.close()
+    worker.resume()
+    use_packet_ids(worker.wire, before=min(worker.unreleased))
+    later = site.crew.publish(5, qos=2)
+    work_until([worker], lambda: len(worker.done) == len(later) or worker.crashes > 3)
+    assert (sorted(worker.done), worker.crashes) == (later, 3)

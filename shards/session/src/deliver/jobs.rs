@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The jobs that a member of shared groups has in flight: for how long, and how they leave it without succeeding.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corqtt_codec::{
-    Message, MessageId, MessageRef, PacketId, PublishHeader, QoS, ReasonCode, TopicName, namespace,
+    Message, MessageId, MessageRef, PacketId, PublishHeader, QoS, TopicName, namespace,
 };
 
 use super::Unsent;
 use super::inflight::{Flight, Step};
 use crate::held::HeldIds;
 use crate::journal::Journal;
+use crate::memberships::Memberships;
 use crate::{Now, Receipt, Session};
 
 /// A shared group's message whose PUBLISH or PUBREL has been sent on the session's current or last connection, and that is not
@@ -47,8 +47,6 @@ pub(crate) struct Conduct {
     apart_since_ms: Option<u64>,
     /// See [`Session::resume_jobs`].
     resends_singly: bool,
-    /// See [`Session::postpone_refusal`].
-    refusals: BTreeMap<PacketId, (QoS, ReasonCode)>,
     /// How many jobs in flight take no room in a window; see [`Session::set_forgotten`].
     pub(super) idle_count: u32,
 }
@@ -219,20 +217,6 @@ impl Session {
         self.finish(id);
     }
 
-    /// Leaves a [refused job](Self::refused_job) in flight, and remembers the refusal until the connection ends.
-    pub fn postpone_refusal(&mut self, id: PacketId, qos: QoS, code: ReasonCode) {
-        if let Some(memberships) = &mut self.memberships {
-            memberships.conduct.refusals.insert(id, (qos, code));
-        }
-    }
-
-    pub fn take_postponed_refusals(&mut self) -> BTreeMap<PacketId, (QoS, ReasonCode)> {
-        let memberships = self.memberships.as_mut();
-        memberships.map_or_else(BTreeMap::new, |all| {
-            std::mem::take(&mut all.conduct.refusals)
-        })
-    }
-
     /// Takes a job away from a member whose connection is ending, or that has forgotten it. No PUBREL follows, since a client may
     /// begin the job at that. The client may thus keep the packet id, so further jobs do not get it.
     pub fn take_job(&mut self, id: PacketId) -> Option<Unsent> {
@@ -240,6 +224,17 @@ impl Session {
         self.note_dequeued(flight.seq);
         self.memberships.as_mut()?.reserve_packet_ids(&[id]);
         flight.to_job(self.durable)
+    }
+
+    /// Keeps the packet id of a QoS 2 job that was [taken](Self::take_job) from all further jobs. Returns the oldest such id if
+    /// that has to make room.
+    pub fn retire_packet_id(&mut self, id: PacketId) -> Option<PacketId> {
+        let memberships = self.memberships.get_or_insert_with(Memberships::unnamed);
+        memberships.retire_packet_id(id)
+    }
+
+    pub fn retired_packet_ids(&self) -> impl Iterator<Item = PacketId> {
+        self.memberships.iter().flat_map(|all| all.retired_ids())
     }
 
     /// Takes the jobs that no other member may get `[MQTT5-4.8.2-5]` out of a session that ends.

@@ -18,7 +18,7 @@ use corqtt_session::{Change, DropReason, Session};
 use corqtt_topics::ShardId;
 
 use crate::flows::mqtt::connect::stored_will;
-use crate::flows::mqtt::rewriting::is_mark;
+use crate::flows::mqtt::marks::Mark;
 use crate::flows::persist::restore::will_of;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -215,7 +215,7 @@ impl Shard {
         let session = self.add_uncounted(Session::new(client_id, None));
         // no shared subscriptions yet: a group's message goes to one node only, and would be lost with this placeholder
         // session, which is not stored
-        let is_routed = |filter: TopicFilter<'_>| !filter.is_shared() && !is_mark(filter);
+        let is_routed = |filter: TopicFilter<'_>| !filter.is_shared() && Mark::of(filter).is_none();
         for (filter, moved) in parsed(&filters).filter(|(filter, _)| is_routed(*filter)) {
             self.router.subscribe(session, filter, moved.subscription);
         }

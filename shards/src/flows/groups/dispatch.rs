@@ -31,7 +31,7 @@ impl Shard {
     pub(super) fn segments_to_serve(&self, group: &Group) -> Vec<(SessionSlot, Kind)> {
         let may_go = |(session, kind): &(SessionSlot, Kind)| {
             let state = &self.sessions[*session].session;
-            *kind != Kind::Declined
+            kind.is_served()
                 && state.queue_len() > 0
                 && !self.hand_overs.is_moving(*session)
                 && (!state.is_durable()
@@ -53,7 +53,7 @@ impl Shard {
         let mut takers = self.takers_of(group);
         let prefetch = |member: &Member| self.prefetch_of(*member, &group.filter) as usize;
         let needed: usize = takers.iter().map(prefetch).sum();
-        let mut left = self.count_waiting(group, |kind| kind != Kind::Declined);
+        let mut left = self.count_waiting(group, Kind::is_served);
         takers.retain(|member| self.backlog_room_of(*member, &group.filter) > 0);
         for (segment, _) in segments {
             let mut position = 0;

@@ -8,6 +8,7 @@ use corqtt_session::{Cause, Peeked, SessionKind, Unsent};
 
 use super::holding::ACK_TIMEOUT;
 use crate::flows::cluster::redirect::is_going_away;
+use crate::flows::mqtt::marks::Mark;
 use crate::groups::job::JobRecord;
 use crate::mqtt::problems::shortened;
 use crate::net::reason::{Close, Why};
@@ -47,6 +48,9 @@ impl Shard {
             self.add_attempt(session, &mut job);
             if self.set_aside_after_last_attempt(session, &job) {
                 self.sessions[session].session.take_job(job.packet_id);
+                if !job.may_return {
+                    self.retire_packet_id(session, job.packet_id);
+                }
             } else if may_leave && job.may_return {
                 returnable.push(job.packet_id);
                 returns |= job.record.is_suspect();
@@ -110,6 +114,14 @@ impl Shard {
         let reason = format!("max-attempts: it came back {attempts} times");
         let job = self.sessions[session].session.job(failed.packet_id);
         job.is_some_and(|job| self.set_job_aside(session, &job, &reason))
+    }
+
+    /// The client may keep the packet id of a QoS 2 job that was set aside, and would take another job with that id for a repeat.
+    pub(super) fn retire_packet_id(&mut self, session: SessionSlot, id: PacketId) {
+        if let Some(oldest) = self.sessions[session].session.retire_packet_id(id) {
+            self.store_mark(session, Mark::Retired(oldest), false);
+        }
+        self.store_mark(session, Mark::Retired(id), true);
     }
 
     /// Returns the jobs that a session without a connection holds for groups which it has left.

@@ -31,7 +31,6 @@ impl Shard {
         if state.apart_since_ms().is_some() {
             self.wake_groups_of(session);
         }
-        self.repeat_refusals(session);
         self.watch_resumed_jobs(session);
         self.watch_held_jobs(session);
         if self.router.topics().is_member(session.key()) {
@@ -69,6 +68,7 @@ impl Shard {
             let job = self.sessions[session].session.job(id);
             if job.is_none_or(|job| self.set_job_aside(session, &job, reason)) {
                 self.sessions[session].session.take_job(id);
+                self.retire_packet_id(session, id);
                 forgotten -= 1;
             }
         }

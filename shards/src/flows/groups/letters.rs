@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes dead letters of jobs, and gives them back to their groups. While the dead letters are full, a job stays a job.
+//! Makes dead letters of jobs, and gives them back to their groups. While the dead letters are full, a job stays with its group.
 
 use std::sync::Arc;
 
-use corqtt_codec::packet_type::{PUBACK, PUBREC};
 use corqtt_codec::{
     Message, MessageRef, PacketId, Payload, QoS, ReasonCode, TopicFilter, namespace,
 };
@@ -13,6 +12,7 @@ use corqtt_topics::{Publisher, StreamSet};
 use super::lend::Waiting;
 use crate::caller::{Outcome, ReplyTo, reply};
 use crate::flows::route::answers::Answers;
+use crate::groups::group::Group;
 use crate::groups::home::Job;
 use crate::groups::job::JobRecord;
 use crate::groups::segments::Kind;
@@ -26,64 +26,103 @@ use crate::waiter::Waiter;
 
 /// Any client can make groups, and each list costs a session. Beyond so many lists, further groups share the source `group/+`.
 const LISTS_MAX: usize = 1000;
+/// How often a refused segment looks for room among the dead letters.
+const ROOM_POLL_MS: u64 = 1000;
 
 impl Shard {
     /// Handles a PUBACK or a PUBREC with an error code, if that is for a job. No other member may get it `[MQTT5-4.8.2-6]`.
-    /// Returns false if the packet has to wait for room, and the job stays in flight.
     #[cold]
     pub(crate) fn handle_refused_job(
         &mut self,
         session: SessionSlot,
         (id, qos): (PacketId, QoS),
         code: ReasonCode,
-    ) -> bool {
+    ) {
         let state = &mut self.sessions[session].session;
         let is_client = state.kind() == SessionKind::Client;
-        let Some(job) = state.refused_job(id, qos).filter(|_| is_client) else {
-            return true;
-        };
-        let is_set_aside = self.set_job_aside(session, &job, &format!("refused: {code}"));
-        let state = &mut self.sessions[session].session;
-        match is_set_aside {
-            true => state.end_refused_job(id),
-            false => state.postpone_refusal(id, qos, code),
-        }
-        is_set_aside
-    }
-
-    /// Handles the refusals of a connected member again that have found no room.
-    pub(super) fn repeat_refusals(&mut self, session: SessionSlot) {
-        for (id, (qos, code)) in self.sessions[session].session.take_postponed_refusals() {
-            let kind = if qos == QoS::ExactlyOnce {
-                PUBREC
-            } else {
-                PUBACK
-            };
-            let entry = &self.sessions[session];
-            if entry.session.is_connected() {
-                self.handle_ack(entry.connection, kind, id, code);
-            }
+        if let Some(job) = state.refused_job(id, qos).filter(|_| is_client) {
+            self.set_aside_or_keep(session, &job, code);
+            self.sessions[session].session.end_refused_job(id);
         }
     }
 
-    /// Keeps the QoS 2 jobs of a session that ends. Returns those that find no room, which have to go back to their groups
-    /// against `[MQTT5-4.8.2-5]`, or would be lost.
-    pub(crate) fn set_bound_jobs_aside(&mut self, session: SessionSlot) -> Vec<Unsent> {
+    /// Keeps the QoS 2 jobs of a session that ends. No other member may get them `[MQTT5-4.8.2-5]`.
+    pub(crate) fn set_bound_jobs_aside(&mut self, session: SessionSlot) {
         let state = &mut self.sessions[session].session;
         if !state.has_windows() || state.kind() != SessionKind::Client {
-            return Vec::new();
+            return;
         }
         let before = state.inflight_len();
-        let mut jobs = state.take_bound_jobs();
+        let jobs = state.take_bound_jobs();
         self.metrics.inflight_changed(before, state.inflight_len());
-        let reason = "session-ended: its worker held it at QoS 2";
-        jobs.retain(|job| !self.set_job_aside(session, job, reason));
-        jobs
+        for job in jobs {
+            self.set_aside_or_keep(session, &job, ReasonCode::SUCCESS);
+        }
+    }
+
+    /// Sets a job aside, or without room keeps it in a refused segment. Call this as [`Self::set_job_aside`].
+    fn set_aside_or_keep(&mut self, member: SessionSlot, job: &Unsent, code: ReasonCode) {
+        let filter = job.group.as_deref().unwrap_or_default();
+        // the letters of a key keep their order
+        let has_earlier = (self.groups.get(filter)).is_some_and(|group| self.has_refused(group));
+        if !has_earlier && self.set_job_aside(member, job, &reason_for(code)) {
+            return;
+        }
+        let record = JobRecord {
+            refusal: code.0,
+            ticket: 0,
+            is_copy: false,
+            ..self.record_of_copy(job)
+        };
+        let (mut frame, mut routed) = (Frame::default(), self.routed_as_transfer());
+        let mut outgoing = self.outgoing_of(&job.message, &mut frame);
+        self.enqueue(
+            filter,
+            (Kind::Refused, true),
+            record,
+            &mut outgoing,
+            &mut routed,
+        );
+        match self.persistence.has_store() && job.receipt != Receipt::default() {
+            true => self.persistence.wait(Waiter::Receipt(job.receipt)),
+            false => self.receipt_done(job.receipt),
+        }
+    }
+
+    fn has_refused(&self, group: &Group) -> bool {
+        self.count_waiting(group, |kind| kind == Kind::Refused) > 0
+    }
+
+    /// Makes dead letters of the jobs in refused segments, as far as there is room. Returns when that is due again.
+    pub(super) fn set_refused_aside(&mut self, group: &Group) -> Option<u64> {
+        let segments = group.segments.all().iter();
+        for segment in segments.filter(|each| each.kind == Kind::Refused) {
+            while self.may_change_backlog()
+                && !self.hand_overs.is_moving(segment.session)
+                && !self.persistence.batch().is_overfull()
+                && let Some(waiting) = self.peek_dropping_stale(segment.session, 0)
+            {
+                if self.budget.is_spent() {
+                    return Some(self.now.mono_ms);
+                }
+                let reason = reason_for(ReasonCode(waiting.record.refusal));
+                if !self.set_waiting_aside(&group.filter, waiting, &reason) {
+                    break;
+                }
+            }
+        }
+        self.has_refused(group)
+            .then_some(self.now.mono_ms + ROOM_POLL_MS)
     }
 
     /// Sets a job aside that no connected member may get. Returns false if it stays.
     #[cold]
     pub(super) fn set_declined_aside(&mut self, filter: &str, waiting: Waiting) -> bool {
+        let reason = "declined: no connected worker may read it, or it is too large for them";
+        self.set_waiting_aside(filter, waiting, reason)
+    }
+
+    fn set_waiting_aside(&mut self, filter: &str, waiting: Waiting, reason: &str) -> bool {
         let message = self.message_of(waiting);
         if !message.is_some_and(|message| self.has_room_for_letter(filter, &message)) {
             return false;
@@ -91,7 +130,6 @@ impl Shard {
         let Some(lent) = self.take_waiting(waiting) else {
             return false;
         };
-        let reason = "declined: no connected worker may read it, or it is too large for them";
         let message = Job::of_entry(lent.message.message.as_ref(), &[]).message;
         self.write_letter(filter, &message, String::new(), reason);
         self.remove_moved(&lent);
@@ -204,6 +242,14 @@ impl Shard {
         answers.await_routed(self, &routed);
         answers.extend(self);
         self.confirm_order(ticket, routed.refused);
+    }
+}
+
+/// Without an error `code`, the member's session has ended.
+fn reason_for(code: ReasonCode) -> String {
+    match code.is_error() {
+        true => format!("refused: {code}"),
+        false => "session-ended: its worker held it at QoS 2".to_owned(),
     }
 }
 

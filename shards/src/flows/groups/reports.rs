@@ -49,7 +49,7 @@ impl Shard {
         let has_takers = members.online_total() > 0;
         let is_active = has_takers
             && segments.iter().any(|segment| {
-                segment.kind != Kind::Declined && segment.used_ms + ACTIVE_MS > self.now.mono_ms
+                segment.kind.is_served() && segment.used_ms + ACTIVE_MS > self.now.mono_ms
             });
         let may_be_memberless = (group.segments.count_subscribed() > 0
             || group.segments.has_parked() && !members.remotes.is_empty())
@@ -146,7 +146,7 @@ impl Shard {
             is_declared: self.groups.is_declared(&group.filter),
             was_declared: self.has_marked_segment(group),
             waited_secs: waited_secs.or_else(|| self.longest_wait_secs(group, |_| true).map(|_| 0)),
-            lag: self.lag_of(group, takers, |kind| kind != Kind::Declined),
+            lag: self.lag_of(group, takers, Kind::is_served),
             ..Report::default()
         };
         let demand = match is_ordered(members.strategy) {

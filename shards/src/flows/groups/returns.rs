@@ -172,7 +172,7 @@ impl Shard {
         }
     }
 
-    fn record_of_copy(&self, job: &Unsent) -> JobRecord {
+    pub(super) fn record_of_copy(&self, job: &Unsent) -> JobRecord {
         JobRecord::of_copy(job.ids()).unwrap_or_else(|| JobRecord {
             bucket: None,
             ..JobRecord::new(self.now)

@@ -27,10 +27,10 @@ pub(super) const CLAIM_MS: u64 = 1000;
 pub(super) const SUBSCRIPTION: Subscription = Subscription::new(QoS::ExactlyOnce);
 
 impl Shard {
-    /// Whether messages of the group wait on this shard, apart from declined ones.
+    /// Whether messages of the group wait on this shard, apart from those that are not served.
     pub(super) fn has_waiting(&self, filter: &str) -> bool {
         let group = self.groups.get(filter);
-        group.is_some_and(|group| self.count_waiting(group, |kind| kind != Kind::Declined) > 0)
+        group.is_some_and(|group| self.count_waiting(group, Kind::is_served) > 0)
     }
 
     pub(super) fn count_waiting(&self, group: &Group, counts: impl Fn(Kind) -> bool) -> usize {
@@ -92,7 +92,7 @@ impl Shard {
             ids: &record.words(),
             group: Some(&group.filter),
         };
-        if kind == Kind::Declined || kind == Kind::Inherited && record.declines > 0 {
+        if !kind.is_served() || kind == Kind::Inherited && record.declines > 0 {
             // no member may ever take these, so they get no allowance, and a queue that drops may drop them
             let mut frame = Frame::default();
             let mut limited = Outgoing::new(*outgoing.message(), &mut frame);
@@ -359,8 +359,8 @@ impl Shard {
             let state = &mut self.sessions[session].session;
             let is_empty = state.queue_len() == 0;
             // the first page is also read for the age of its messages
-            let is_served = has_takers && segment.kind != Kind::Declined
-                || !is_empty && segment.kind == Kind::Pending
+            let is_served = has_takers && segment.kind.is_served()
+                || !is_empty && matches!(segment.kind, Kind::Pending | Kind::Refused)
                 || !is_empty && segment.oldest_secs.is_none();
             if state.is_served() != is_served {
                 state.set_served(is_served);

@@ -145,6 +145,7 @@ impl Shard {
         self.resume_if_wanted(&mut group);
         let awaits_absent = self.return_from_absent(&mut group);
         let retry_ms = self.retry_declined(&mut group);
+        let letters_ms = self.set_refused_aside(&group);
         let is_ordered = is_ordered(group.members.strategy);
         let is_founding = self.found_home(&mut group);
         let pending = is_ordered.then(|| self.send_pending(&group)).flatten();
@@ -183,6 +184,7 @@ impl Shard {
         let wake_ms = [
             tick_ms,
             retry_ms,
+            letters_ms,
             tend_ms,
             report_ms,
             signal_ms,
@@ -200,7 +202,7 @@ impl Shard {
         {
             let is_at_rest = group.remotes.all().is_empty()
                 && !has_loans
-                && self.count_waiting(&group, |kind| kind != Kind::Declined) == 0;
+                && self.count_waiting(&group, Kind::is_served) == 0;
             self.groups.put_served(group, wake_ms, is_at_rest);
         } else {
             self.groups.remove(&group);

@@ -125,13 +125,10 @@ impl Shard {
             PUBREL => "pubrec-sent",
             _ => "pubcomp",
         });
-        let goes_on = match (reason.is_error(), kind) {
+        match (reason.is_error(), kind) {
             (true, PUBACK) => self.handle_refused_job(session, (id, QoS::AtLeastOnce), reason),
             (true, PUBREC) => self.handle_refused_job(session, (id, QoS::ExactlyOnce), reason),
-            _ => true,
-        };
-        if !goes_on {
-            return;
+            _ => {}
         }
         let (state, mut waits) = (&mut self.sessions[session].session, None);
         match kind {

@@ -1,40 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Rewrites the topics and filters of a listener's clients into the broker's layout, before anything else sees them.
-//!
-//! Stores and other nodes learn which filters were rewritten from *marks*: further subscriptions that never enter the router.
-//! A release that does not know them takes them as filters that match nothing.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use corqtt_codec::{Connect, PublishProperties, QoS, ReasonCode, Rewrites, TopicFilter};
-use corqtt_port::handover::Filter;
-use corqtt_port::store::{NAMES_BYTES_MAX, Op};
+use corqtt_codec::{Connect, PublishProperties, ReasonCode, Rewrites, TopicFilter};
 use corqtt_session::Will;
 use corqtt_topics::Subscription;
 
 use crate::flows::mqtt::connect::will_of;
+use crate::flows::mqtt::marks::Mark;
 use crate::mqtt::filters::filter_work;
 use crate::mqtt::problems::ProblemKind;
 use crate::observe::probe::Rewriting;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// What a mark's filter begins with; the digit is the format's version. No tenant can have this namespace.
-const MARK_PREFIX: &str = "$#/$rewritten/1/";
-const MARK: Subscription = Subscription::new(QoS::AtMostOnce);
 /// The most subscriptions of a client that are looked at for an operator.
 const REPORTED_MAX: usize = 100;
-
-pub(crate) fn is_mark(filter: TopicFilter<'_>) -> bool {
-    filter.full().starts_with(MARK_PREFIX)
-}
-
-/// `None`: it would not fit into a store's key.
-fn mark_of(client_id: &str, filter: &str) -> Option<String> {
-    let mark = [MARK_PREFIX, filter].concat();
-    (client_id.len() + mark.len() <= NAMES_BYTES_MAX).then_some(mark)
-}
 
 /// Rewrites a Response Topic, at which others answer in the broker's layout.
 #[inline(never)]
@@ -107,7 +90,7 @@ impl Shard {
             let written = self.as_written(session, filter);
             if !state.is_rewritten(&written)
                 && let Some(filter) = self.qualify_rewritten(session, &written)
-                && mark_of(state.client_id(), &filter).is_some()
+                && Mark::Rewritten(&filter).filter(state.client_id()).is_some()
                 && !topics.is_subscribed(session.key(), TopicFilter::trusted(&filter))
             {
                 missing.push((filter, sub));
@@ -167,39 +150,9 @@ impl Shard {
         }
         let filter = self.as_written(session, filter.full());
         let state = &mut self.sessions[session].session;
-        let is_change = state.set_rewritten(&filter, is_rewritten) && state.is_durable();
-        let Some(mark) = mark_of(state.client_id(), &filter).filter(|_| is_change) else {
-            return;
-        };
-        if is_rewritten {
-            self.record_subscription(session, TopicFilter::trusted(&mark), MARK, false);
-        } else {
-            self.persistence.push(Op::Unsubscribed {
-                client_id: state.client_id().into(),
-                filter: mark.into(),
-            });
+        if state.set_rewritten(&filter, is_rewritten) {
+            self.store_mark(session, Mark::Rewritten(&filter), is_rewritten);
         }
-    }
-
-    /// Takes a stored or handed-over filter if it is a mark, and returns whether it is.
-    pub(crate) fn restore_mark(&mut self, session: SessionSlot, filter: TopicFilter<'_>) -> bool {
-        let rewritten = filter.full().strip_prefix(MARK_PREFIX);
-        if let Some(filter) = rewritten {
-            self.sessions[session].session.set_rewritten(filter, true);
-        }
-        rewritten.is_some()
-    }
-
-    /// For a hand-over.
-    pub(crate) fn marks(&self, session: SessionSlot) -> impl Iterator<Item = Filter> {
-        let state = &self.sessions[session].session;
-        let filters = state.rewritten_filters();
-        let marks = filters.filter_map(|filter| mark_of(state.client_id(), &filter));
-        marks.map(|mark| Filter {
-            filter: mark.into(),
-            subscription: MARK,
-            wants_retained: false,
-        })
     }
 
     /// For operators; `None` unless the client is connected to a listener that rewrites.

@@ -166,7 +166,7 @@ impl Shard {
 
     /// As [`Shard::drop_session`], without an event: for a session that goes on at another node.
     pub(crate) fn remove_session(&mut self, session: SessionSlot) {
-        let mut returning = self.set_bound_jobs_aside(session);
+        self.set_bound_jobs_aside(session);
         self.detach_segment(session);
         self.detach_from_output(session);
         self.detach_delay_queue(session);
@@ -194,7 +194,7 @@ impl Shard {
         self.limits
             .rates_mut()
             .end(session, slot.hash, self.now.mono_ms);
-        returning.extend(self.take_returning(session));
+        let returning = self.take_returning(session);
         self.metrics
             .inflight_ended(self.sessions[session].session.inflight_len());
         let unsent = self.sessions[session].session.into_unsent();
