@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from harness.outputs import kinds
+from harness.outputs import kinds, refusing
 from harness.outputs.site import OutputSite
 from harness.servers.databases import Postgres
 from harness.servers.kafka import Kafka
@@ -41,6 +41,24 @@ def new_output(request, stack, tmp_path):
         "ordered-group": kinds.OrderedGroup,
     }
     return lambda kind, **options: stack.enter_context(makers[kind](**options))
+
+
+@pytest.fixture
+def new_refusing(request, stack, tmp_path):
+    """As `new_output`, with a receiver that refuses the messages above `refusing.LIMIT`."""
+    makers = {
+        "sink": lambda: refusing.Sink(request.getfixturevalue("postgres"), tmp_path),
+        "bridge": refusing.Bridge,
+        "webhook": refusing.Webhook,
+        "kafka": lambda: refusing.Kafka(request.getfixturevalue("kafka")),
+        "group": refusing.Group,
+    }
+
+    def make(kind):
+        (output := stack.enter_context(makers[kind]())).take(refusing.LIMIT)
+        return output
+
+    return make
 
 
 @pytest.fixture

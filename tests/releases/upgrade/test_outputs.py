@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each kind of backlog outlasts an upgrade from the latest release. CORQTT_PREVIOUS_BIN is the release's binary."""
+"""Each kind of backlog and of dead letter outlasts an upgrade from the latest release, whose binary is CORQTT_PREVIOUS_BIN."""
+
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
 from harness import Deadline
 from harness.outputs.cases import KINDS
 from harness.outputs.letters import Picky
+from harness.outputs.refusing import BAD, GOOD
 from harness.releases.old_files import await_no_old_files, old_files
 from harness.releases.upgrade import await_new_level
 from harness.sessions import ADOPTION_SECONDS
@@ -69,6 +73,43 @@ def test_each_backlog_outlasts_a_rolling_upgrade(site, webhook):
     await_new_level(site.cluster)
     site.lose(0)
     verify(site, webhook)
+
+
+@pytest.mark.timeout(600)
+def test_each_kind_of_dead_letter_outlasts_a_rolling_upgrade_under_load_and_no_row_is_written_twice(
+    new_site, new_refusing, previous
+):
+    site, bad = new_site(3, *map(new_refusing, KINDS), program=previous), []
+
+    def set_aside():
+        bad.extend(key for place in site.places for key in site.publish(1, place, size=BAD))
+
+        def has_letters(output):
+            # the release makes a dead letter only while other messages succeed
+            site.publish_everywhere(1, size=GOOD)
+            return output.letters(site) == set(bad)
+
+        for output in site.outputs:
+            site.until(partial(has_letters, output), f"{output.name} has set the bad messages aside")
+
+    for output in site.outputs:
+        output.open(site)
+    set_aside()
+    for place in site.places:
+        with ThreadPoolExecutor() as pool:
+            replacing = pool.submit(replace, site, place)
+            while not replacing.done():
+                site.publish(5, (place + 1) % site.size, size=GOOD)
+        replacing.result()
+        set_aside()
+    await_new_level(site.cluster)
+    for output in site.outputs:
+        assert set(output.await_keys(set(site.acknowledged) - set(bad))).isdisjoint(bad)
+        output.take(10 * BAD)
+        site.ctl().run("dead-letters", output.source, "--resend")
+        received = output.await_keys(site.acknowledged)
+        assert not output.is_exactly_once or sorted(received) == sorted(site.acknowledged)
+        site.until(lambda output=output: not output.letters(site), "its dead letters are gone")
 
 
 def test_a_node_of_the_release_leaves_and_hands_its_backlogs_to_upgraded_nodes(site, webhook):

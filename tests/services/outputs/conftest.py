@@ -4,9 +4,9 @@
 
 import pytest
 
-from harness.outputs.fixtures import kafka, new_output, new_site, postgres, stack
+from harness.outputs.fixtures import kafka, new_output, new_refusing, new_site, postgres, stack
 
-__all__ = ["kafka", "new_output", "new_site", "postgres", "stack"]
+__all__ = ["kafka", "new_output", "new_refusing", "new_site", "postgres", "stack"]
 
 
 @pytest.fixture

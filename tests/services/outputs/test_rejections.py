@@ -5,10 +5,10 @@ import itertools
 
 import pytest
 
-from harness.outputs import refusing
+from harness.outputs.cases import KINDS
 from harness.outputs.refusing import BAD, GOOD, LIMIT
+from harness.problems import LETTERS
 
-KINDS = ("sink", "bridge", "webhook", "kafka")
 # the size of the site, and what befalls the node with the queue while the receiver refuses
 FATES = [(1, "calm"), (3, "calm"), (1, "kill"), (3, "kill"), (3, "lost")]
 TABLE = pytest.mark.parametrize(
@@ -18,16 +18,8 @@ TABLE = pytest.mark.parametrize(
 
 
 @pytest.fixture
-def output(kind, stack, request, tmp_path):
-    makers = {
-        "sink": lambda: refusing.Sink(request.getfixturevalue("postgres"), tmp_path),
-        "bridge": refusing.Bridge,
-        "webhook": refusing.Webhook,
-        "kafka": lambda: refusing.Kafka(request.getfixturevalue("kafka")),
-    }
-    output = stack.enter_context(makers[kind]())
-    output.take(LIMIT)
-    return output
+def output(kind, new_refusing):
+    return new_refusing(kind)
 
 
 def letter_count(site):
@@ -76,8 +68,19 @@ def test_scattered_bad_messages_cost_only_themselves(new_site, output, size, fat
     output.verify_order(verify(site, output, fate, good, bad))
 
 
+def resend_jobs(site, group, refused):
+    """An accepted job brings no other back. Returns that job."""
+    later = site.publish(1, site.nodes.index(site.living[0]), name="later", size=GOOD)
+    group.await_keys(later)
+    site.until(lambda: site.total(group, "count") == 0, "the queue is empty")
+    site.until(lambda: group.letters(site) | set(group.received()) >= set(refused), "each job is done or set aside")
+    answers = [site.api().post(f"{LETTERS}/resend", source=of["source"], node=of["node"]) for of in site.api().get(LETTERS)]
+    assert sum(answer["sent"] for answer in answers) > 0
+    return later
+
+
 @TABLE
-def test_a_receiver_that_has_refused_everything_gets_it_all_without_a_command(new_site, output, size, fate):
+def test_a_receiver_that_has_refused_everything_gets_it_all_and_only_a_group_needs_a_command(new_site, kind, output, size, fate):
     output.take(0)
     site = new_site(size, output)
     good = site.publish(100 if fate == "calm" else 2000, size=GOOD)
@@ -86,10 +89,12 @@ def test_a_receiver_that_has_refused_everything_gets_it_all_without_a_command(ne
     if fate == "calm":
         site.until(lambda: output.letters(site) == set(good), "all are set aside")
     output.take(LIMIT)
+    if kind == "group":
+        good += resend_jobs(site, output, good)
     verify(site, output, fate, good, bad=[])
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != "group"])
 def test_a_refused_message_waits_in_its_queue_while_the_dead_letters_have_no_room(new_site, output):
     site = new_site(1, output, blocks={"mqtt": {"limits": {"queued-bytes": 400_000}}})
     bad = site.publish(110, size=BAD)
