@@ -34,6 +34,7 @@ kafka            | features.kafka              | release kafka memory   | the Ka
 login-storm      | features.login_storm        | release files          | fleets that log in at once, and a right login beside wrong ones
 one-core         | single/one-core.sh          | release                | CPU time, latency and memory of one shard, beside mosquitto and a relay
 quic             | single/quic.sh              | release                | CPU time per message and memory per connection, over QUIC and TLS
+refusals         | features.refusals           | release-broker kafka   | how long a run of bad messages holds up each kind of output
 sinks            | features.sinks              | release-broker patience | a sink's backlog beside a bare COPY, bad payloads, a long outage
 small            | single.small                | release-broker files   | a home's load in 64 MiB and 64 MB, and a day's writes to flash (needs root)
 soak             | durability.soak             | ci-broker previous kafka | all features at once, under a seeded schedule of faults (needs root)

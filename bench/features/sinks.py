@@ -3,7 +3,9 @@
 
 import argparse
 import contextlib
+import functools
 import json
+import os
 import statistics
 import subprocess
 import tempfile
@@ -49,10 +51,10 @@ def payloads(count: int, bad: Sequence[bytes] = ()) -> list[bytes]:
 
 
 @contextlib.contextmanager
-def broker(*sinks: dict, **limits: str) -> Iterator[SinkBroker]:
+def broker(*sinks: dict, program: str | None = None, **limits: str) -> Iterator[SinkBroker]:
     with tempfile.TemporaryDirectory(dir=TARGET) as directory:
         conf = settings(*sinks, mqtt={"limits": limits})
-        spawned = SpawnedBroker(conf=conf, level="info", arguments=store_flags("fjall", directory))
+        spawned = SpawnedBroker(conf=conf, level="info", program=program, arguments=store_flags("fjall", directory))
         try:
             yield SinkBroker(spawned)
         finally:
@@ -68,8 +70,8 @@ def drain(site: SinkBroker, sink: dict) -> float:
     return time.monotonic() - began
 
 
-def rate_of_sink(make_sink: Callable[..., dict], messages: list[bytes]) -> float:
-    with broker(make_sink(port=free_ports(1)[0])) as site:
+def rate_of_sink(make_sink: Callable[..., dict], messages: list[bytes], program: str | None = None) -> float:
+    with broker(make_sink(port=free_ports(1)[0]), program=program) as site:
         flood(site.broker, messages, TOPIC)
         return len(messages) / drain(site, make_sink())
 
@@ -136,6 +138,20 @@ def postgresql(directory: Path, count: int, rounds: int) -> None:
     show(results, "the sink")
 
 
+def paired(directory: Path, count: int, rounds: int, previous: str) -> None:
+    with contextlib.closing(Usual()) as server:
+        table = Table(server, directory, COLUMNS)
+
+        def rate(program: str | None) -> float:
+            server.sql(f"TRUNCATE {table.name}; CHECKPOINT")
+            found = rate_of_sink(lambda **keys: table.sink(SOURCES, **keys), payloads(count), program)
+            assert table.count() == count
+            return found
+
+        builds = [("the previous build", previous), ("this build", None)]
+        show([{name: rate(program) for name, program in builds[:: (-1) ** turn]} for turn in range(rounds)], "the previous build")
+
+
 def upsert(directory: Path, count: int, rounds: int) -> None:
     """`keep-last-by` for 20,000 devices."""
     messages = [b'{"id": %d, "time": %d, "value": 21.5}' % (number % 20_000, number) for number in range(count)]
@@ -191,7 +207,10 @@ def main() -> None:
     parser.add_argument("--only", choices=runs)
     parser.add_argument("--messages", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--previous", type=os.path.abspath, help="only compares the rate to PostgreSQL with this other corqtt")
     flags = parser.parse_args()
+    if flags.previous:
+        runs = {"postgresql": functools.partial(paired, previous=flags.previous)}
     for name, run in runs.items():
         if flags.only in (None, name):
             with tempfile.TemporaryDirectory() as directory:
