@@ -267,6 +267,8 @@ fn who_is_slow_to_prove_itself_delays_nobody() {
         }
         two.join(&one).await;
         assert_eq!(one.sees("two").await, two.metadata);
+        // those that have lost their slots are not accused of a wrong secret
+        assert_eq!(one.strangers.load(Ordering::Relaxed), 0);
         drop(silent);
     });
 }

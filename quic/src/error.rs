@@ -2,6 +2,7 @@
 //! The errors that prevent or end a link.
 
 use std::io;
+use std::ops::Range;
 
 use quinn::VarInt;
 
@@ -13,6 +14,8 @@ use crate::outgoing::InvalidAck;
 pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
 /// The close reason of a node that stops. The close code cannot identify a stop, because all closes but refusals share it.
 pub(crate) const LEAVING_REASON: &[u8] = b"leaving";
+/// The transport error codes that carry a TLS alert (RFC 9001, section 4.8).
+const TLS_ALERTS: Range<u64> = 0x100..0x200;
 
 /// Why a link could not be established, or why it ended.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +62,18 @@ impl LinkError {
     #[must_use]
     pub fn is_peer_stopping(&self) -> bool {
         matches!(self, Self::Connection(quinn::ConnectionError::ApplicationClosed(close)) if close.reason == LEAVING_REASON)
+    }
+
+    /// Whether either end has refused the other with a TLS alert, as it does for an unknown key. A handshake that only breaks
+    /// off says nothing about the peer's identity.
+    #[must_use]
+    pub fn is_tls_refusal(&self) -> bool {
+        let code = match self {
+            Self::Connection(quinn::ConnectionError::TransportError(error)) => error.code,
+            Self::Connection(quinn::ConnectionError::ConnectionClosed(close)) => close.error_code,
+            _ => return false,
+        };
+        TLS_ALERTS.contains(&code.into())
     }
 }
 

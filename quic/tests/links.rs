@@ -67,10 +67,8 @@ fn both_ends_need_the_secret() {
             let address = acceptor.address().expect("it is bound");
             let (link, admitted) = tokio::join!(dialer.dial(address, b"hello"), admit(acceptor));
             assert!(matches!(link, Err(LinkError::Connection(_))), "{link:?}");
-            assert!(
-                matches!(admitted, Err(LinkError::Connection(_))),
-                "{admitted:?}"
-            );
+            let error = admitted.expect_err("the keys differ");
+            assert!(error.is_tls_refusal(), "{error:?}");
         }
         // a peer that accepts our key but presents an unknown key is refused by us
         let tolerant = endpoint(&secrets(&[OTHER, SECRET]));
@@ -85,11 +83,24 @@ fn both_ends_need_the_secret() {
             };
             let (link, admitted) = tokio::join!(dialer.dial(address, b"hello"), admitted);
             assert!(matches!(link, Err(LinkError::Connection(_))), "{link:?}");
-            assert!(
-                matches!(admitted, Some(LinkError::Connection(_))),
-                "{admitted:?}"
-            );
+            let error = admitted.expect("one key is unknown");
+            assert!(error.is_tls_refusal(), "{error:?}");
         }
+    });
+}
+
+#[test]
+fn a_caller_that_stops_during_the_handshake_is_not_taken_for_a_stranger() {
+    run(async {
+        let [dialer, acceptor] = [(); 2].map(|()| endpoint(&secrets(&[SECRET])));
+        let address = acceptor.address().expect("it is bound");
+        let accepting = async {
+            let caller = acceptor.accept().await.expect("it is open");
+            tokio::join!(caller.handshake(), dialer.close()).0
+        };
+        let (_, pending) = tokio::join!(dialer.dial(address, b"hello"), accepting);
+        let error = pending.expect_err("the dialer has stopped");
+        assert!(!error.is_tls_refusal(), "{error:?}");
     });
 }
 

@@ -78,7 +78,9 @@ async fn serve(
     let pending = match caller.handshake().await {
         Ok(pending) => pending,
         Err(error) => {
-            if answers.should_log(from) {
+            if !error.is_tls_refusal() {
+                log::debug!(address:% = from, error:% = error; "a link's handshake broke off");
+            } else if answers.should_log(from) {
                 log::warn!(address:% = from, error:% = error; "a link was refused: the caller does not prove that it knows the cluster's secret");
             }
             return;

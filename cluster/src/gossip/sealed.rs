@@ -29,7 +29,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Accepting pauses for this long after an error, such as a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Called for each incoming TCP connection that fails the TLS handshake, unless the other end just hangs up.
+/// Called for each incoming TCP connection whose handshake TLS refuses at either end, and not for one that only breaks off.
 pub type OnStranger = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
 /// This node's TLS configuration, and the callback for refused callers.
@@ -117,16 +117,18 @@ async fn accept(
                         .send(SealedStream::new(stream.into(), local, from))
                         .await,
                 ),
-                // not reported, because a health probe connects and hangs up
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
-                    ) => {}
-                Err(error) => on_stranger(from, &error),
+                Err(error) if is_tls_refusal(&error) => on_stranger(from, &error),
+                // a health probe hangs up, and a peer may stop or stall in the middle of a handshake
+                Err(error) => {
+                    log::debug!(address:% = from, error:% = error; "a handshake of gossip broke off");
+                }
             }
         });
     }
+}
+
+fn is_tls_refusal(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
 }
 
 #[derive(Debug)]
