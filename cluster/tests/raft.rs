@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use common::{Directory, run};
 
 const LIMIT: Duration = Duration::from_secs(20);
-/// How often a node redials a peer and checks its quorum.
+/// How often a node redials a peer.
 const PERIOD: Duration = Duration::from_millis(20);
 
 fn id(number: u64) -> NodeId {
@@ -182,14 +182,6 @@ impl Node {
                 tasks.spawn(keep_link(endpoint.clone(), peers.clone(), peer, *address));
             }
         }
-        let watched = raft.clone();
-        tasks.spawn(async move {
-            let mut checks = tokio::time::interval(PERIOD);
-            loop {
-                checks.tick().await;
-                watched.check_quorum(tokio::time::Instant::now()).await;
-            }
-        });
         Self {
             id: id(number),
             raft,

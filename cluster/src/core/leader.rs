@@ -39,7 +39,6 @@ impl Shared {
         let mut led_by = None;
         let mut leaderless = Leaderless::new(Instant::now());
         loop {
-            self.raft.check_quorum(Instant::now()).await;
             if let Some(reason) =
                 leaderless.poll_reason_to_log(self.not_ready_reason(), Instant::now())
             {

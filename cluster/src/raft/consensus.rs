@@ -66,8 +66,6 @@ pub trait Consensus: Send + Sync + 'static {
         kind: u8,
         question: &'a [u8],
     ) -> BoxFuture<'a, Result<Option<Vec<u8>>, InvalidQuestion>>;
-    /// Has this node stand for election.
-    fn stand(&self) -> BoxFuture<'_, ()>;
     /// Stops Raft on this node only.
     fn stop(&self) -> BoxFuture<'_, ()>;
 }
@@ -91,8 +89,6 @@ pub struct RaftStatus {
     pub learners: Vec<NodeId>,
     /// On the leader: the last index that each member has replicated. Members that were never reached are missing.
     pub matched: BTreeMap<NodeId, u64>,
-    /// On the leader: the time since a quorum last answered; `None` if none has yet.
-    pub quorum_heard: Option<Duration>,
 }
 
 /// [`Consensus`] by openraft, with the log and snapshots in a directory.
@@ -261,7 +257,6 @@ impl Consensus for Openraft {
                 .filter_map(NodeId::new)
                 .collect(),
             matched: matched.collect(),
-            quorum_heard: quorum_heard(&metrics),
         }
     }
 
@@ -361,13 +356,6 @@ impl Consensus for Openraft {
             kind,
             question,
         ))
-    }
-
-    fn stand(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            // this fails only if Raft has already stopped
-            let _ = self.raft.trigger().elect(false).await;
-        })
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {

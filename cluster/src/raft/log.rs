@@ -316,7 +316,12 @@ impl RaftLogReader<Types> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
-        self.read(|log| log.read(start..end, BATCH_BYTES_MAX))
+        let mut entries = self.read(|log| log.read(start..end, BATCH_BYTES_MAX))?;
+        // the task for a member that has just been removed may ask for purged entries, and would send later ones in their place
+        if entries.first().is_some_and(|it| it.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 
     /// Returns an earlier process's vote as uncommitted, so that a restarted node names no leader before it has heard one, and a

@@ -3,12 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corqtt_port::locks::lock;
-use tokio::time::Instant;
 
 use super::Proposal;
 use super::confirmations::Confirmations;
@@ -34,8 +32,6 @@ pub struct RaftNode {
     consensus: Arc<dyn Consensus>,
     peers: Arc<Peers>,
     pub(crate) timing: RaftTiming,
-    /// When `check_quorum` first found that this node leads but has lost its quorum.
-    alone_since: Arc<Mutex<Option<Instant>>>,
     confirmations: Arc<Confirmations>,
 }
 
@@ -84,7 +80,6 @@ impl RaftNode {
             consensus,
             peers,
             timing: RaftTiming::default(),
-            alone_since: Arc::default(),
             confirmations: Arc::default(),
         }
     }
@@ -305,26 +300,6 @@ impl RaftNode {
             }
             _ => self.consensus.answer(kind, rest).await?,
         })
-    }
-
-    /// Calls [`Consensus::stand`] if this node leads but has lost its quorum (Ongaro 2014, section 6.2). openraft ignores that
-    /// on a leader, and goes on leading. Call this several times a second.
-    pub async fn check_quorum(&self, now: Instant) {
-        let status = self.consensus.standing();
-        let voters = status.voters.iter().flatten().collect::<BTreeSet<_>>();
-        let (heard, quorum_lost) = (status.quorum_heard, self.timing.quorum_lost());
-        let leads = status.leader == Some(self.me);
-        // a new leader has not heard from a quorum yet, so it counts as alone, and has `quorum_lost` to hear from one
-        let is_alone = leads && voters.len() > 1 && heard.is_none_or(|heard| heard > quorum_lost);
-        let stands = {
-            let mut since = lock(&self.alone_since);
-            let is_due = since.is_some_and(|at| now.duration_since(at) > quorum_lost);
-            *since = (is_alone && !is_due).then(|| since.unwrap_or(now));
-            is_alone && is_due
-        };
-        if stands {
-            self.consensus.stand().await;
-        }
     }
 
     /// Waits until Raft has stopped on this node, and returns the cause.

@@ -85,6 +85,21 @@ fn vote_and_entries_are_there_after_a_restart() {
     });
 }
 
+#[test]
+fn later_entries_are_not_sent_in_place_of_purged_ones() -> std::io::Result<()> {
+    let directory = Directory::new();
+    run(async {
+        let mut log = LogStore::open(directory.path()).expect("a log");
+        let entries = [0, 1, 2, 3].map(|index| blank_ent(3, 7, index));
+        log.blocking_append(entries.clone()).await.expect("a disk");
+        log.purge(entries[1].log_id).await?;
+        let mut reader = log.reader();
+        assert_eq!(reader.limited_get_log_entries(1, 4).await?, []);
+        assert_eq!(reader.limited_get_log_entries(2, 4).await?, entries[2..]);
+        Ok(())
+    })
+}
+
 /// What a kill would leave of an open log.
 fn copy_of(directory: &Path) -> Directory {
     let copy = Directory::new();

@@ -39,11 +39,6 @@ impl RaftTiming {
     pub(super) fn election(self) -> Range<Duration> {
         self.timeout * 8 / 5..self.timeout * 14 / 5
     }
-
-    /// A leader has lost its quorum when it has not heard from one for this long. After as long again it stands for election.
-    pub(super) fn quorum_lost(self) -> Duration {
-        2 * self.election().end
-    }
 }
 
 impl Default for RaftTiming {

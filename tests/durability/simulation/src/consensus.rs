@@ -2,11 +2,11 @@
 //! Stands in for Raft: one shared log, which each member applies at its own pace.
 //!
 //! The log stalls at random, and elects any voter that reaches a quorum. A leader that is cut off still believes that
-//! it leads. As in Raft, an entry may be committed although its proposer gets no answer.
+//! it leads, as openraft's does, but takes no more proposals. As in Raft, an entry may be committed although its proposer
+//! gets no answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use corqtt_cluster::{
@@ -29,6 +29,10 @@ const LAG_MAX_MS: u64 = 800;
 const ELECTION_MS: (u64, u64) = (300, 900);
 /// A follower forgets its leader after hearing nothing for this long.
 const FORGET_MS: u64 = 700;
+/// A leader takes no proposal while no quorum has answered it for this long.
+const QUORUM_LEASE_MS: u64 = 700;
+/// A leader without a quorum gives a confirmation up after this long.
+const CONFIRM_MAX_MS: u64 = 500;
 /// The longest random stall, in which nothing is committed.
 const STALL_MS: u64 = 1_000;
 const STALL_ONE_IN: u64 = 4_000;
@@ -332,6 +336,8 @@ struct View {
     lags_until_ms: u64,
     writing: Vec<PendingWrite>,
     confirming: Vec<PendingRead>,
+    /// The proposers that a leader without a quorum has turned away. They are told when it has one again, or is deposed.
+    turned_away: Vec<oneshot::Sender<Result<Agreed, RaftFailure>>>,
 }
 
 /// One process's replica of the log, with its state machine.
@@ -394,6 +400,7 @@ impl Replica {
         let leads = shared.leader == Some(self.me) && shared.term == view.term;
         if leads && shared.has_quorum(self.me, reaches) {
             view.heard_ms = now_ms;
+            view.turned_away.clear();
             if shared.stalled_until_ms > now_ms {
                 return;
             }
@@ -444,7 +451,11 @@ impl Replica {
                     .answer
                     .send(Err(RaftFailure::NotLeader(shared.leader)));
             }
+            view.turned_away.clear();
             view.leader = shared.leader;
+        } else {
+            view.confirming
+                .retain(|read| now_ms < read.due_ms + CONFIRM_MAX_MS);
         }
     }
 
@@ -556,12 +567,17 @@ impl Replica {
     /// Proposes an entry. Fails unless this node believes that it leads.
     fn decide(&self, what: Logged) -> Deciding<'static, Agreed> {
         let (answer, answered) = oneshot::channel();
+        let decided = Box::pin(async { answered.await.unwrap_or(Err(RaftFailure::NoLeader)) });
         {
             let mut shared = lock(&self.log.0);
             let mut view = lock(&self.view);
             if view.leader != Some(self.me) {
                 let leader = view.leader;
                 return Box::pin(async move { Err(RaftFailure::NotLeader(leader)) });
+            }
+            if view.heard_ms + QUORUM_LEASE_MS < shared.now_ms {
+                view.turned_away.push(answer);
+                return decided;
             }
             shared.synced_ms = shared.synced_ms.max(shared.now_ms) + shared.sync_ms;
             let due_ms = shared.synced_ms + shared.dice.roll() % AGREE_MS;
@@ -590,7 +606,7 @@ impl Replica {
                 answer,
             });
         }
-        Box::pin(async { answered.await.unwrap_or(Err(RaftFailure::NoLeader)) })
+        decided
     }
 
     fn change(&self, change: impl FnOnce(&mut Members)) -> Deciding<'static, ()> {
@@ -605,9 +621,7 @@ impl Consensus for Replica {
     fn standing(&self) -> RaftStatus {
         let shared = lock(&self.log.0);
         let view = lock(&self.view);
-        let leads = view.leader == Some(self.me);
         let all = view.members.voters.iter().chain(&view.members.learners);
-        let heard_ms = shared.now_ms.saturating_sub(view.heard_ms);
         RaftStatus {
             term: shared.term,
             last: view.applied,
@@ -620,7 +634,6 @@ impl Consensus for Replica {
             },
             learners: view.members.learners.iter().copied().collect(),
             matched: all.map(|node| (*node, shared.last())).collect(),
-            quorum_heard: leads.then(|| Duration::from_millis(heard_ms)),
         }
     }
 
@@ -700,16 +713,6 @@ impl Consensus for Replica {
         _: &'a [u8],
     ) -> BoxFuture<'a, Result<Option<Vec<u8>>, InvalidQuestion>> {
         Box::pin(async { Ok(None) })
-    }
-
-    fn stand(&self) -> BoxFuture<'_, ()> {
-        let mut view = lock(&self.view);
-        if view.leader == Some(self.me) {
-            view.leader = None;
-            view.writing.clear();
-            view.confirming.clear();
-        }
-        Box::pin(async {})
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {
