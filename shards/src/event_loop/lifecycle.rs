@@ -24,7 +24,7 @@ const STALL_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycle {
     /// The reply address of `ToShard::Restored`. It is answered once the other shards and the cluster's routes know which
-    /// filters this shard has subscribers for.
+    /// filters this shard has subscribers for. A node that starts without its cluster does not wait for the routes.
     restored_reply: Option<Sender<ShardId>>,
     /// The shards know each other's interest: clients may connect, and timers fire.
     is_open: bool,

@@ -13,7 +13,7 @@ from harness import V5, Deadline, unique
 from harness.cluster import PORTS, Cluster, get, running
 from harness.faults.nodes import follower, leader
 from harness.ports import free_ports
-from harness.sessions import HASTY, is_logged, namespaces, throughout
+from harness.sessions import HASTY, is_logged, namespaces, resumed, sleeper, throughout
 from harness.traffic.tally import LEASE_SECONDS
 from harness.wire import CONNACK, DISCONNECT, PUBACK, PUBLISH, Wire, connect, persistent, publish
 from harness.wire import opened as opened_as
@@ -94,20 +94,20 @@ def test_nothing_is_acknowledged_without_a_majority(cluster):
 def test_a_node_that_is_cut_off_leaves_persistent_sessions_alone(cluster):
     """Their clients may be elsewhere by then. Who is connected all the time gets everything afterwards."""
     topic = unique("t/")
-    sleeper, _ = opened_as(cluster.nodes[0], V5, unique("c"), **persistent(V5))
+    sleeping, _ = opened_as(cluster.nodes[0], V5, unique("c"), **persistent(V5))
     watcher, publisher = (opened(cluster.nodes[0]) for _ in range(2))
-    for each in (sleeper, watcher):
+    for each in (sleeping, watcher):
         each.subscribe(topic, 1)
     with stopped(cluster.nodes[1:]):
         await_cut_off(cluster.nodes[0])
         publisher.publish(topic, b"zero")
         assert watcher.expect_message().payload == b"zero"
         # neither read
-        sleeper.send(publish(V5, topic, b"from it"))
+        sleeping.send(publish(V5, topic, b"from it"))
         publisher.publish(topic, b"one more")
         assert watcher.expect_message().payload == b"one more"
     # nor written until now
-    assert [sleeper.expect_message().payload for _ in range(3)] == [b"zero", b"one more", b"from it"]
+    assert [sleeping.expect_message().payload for _ in range(3)] == [b"zero", b"one more", b"from it"]
     assert watcher.expect_message().payload == b"from it"
 
 
@@ -115,10 +115,11 @@ def test_a_node_may_start_without_its_cluster(tmp_path):
     """It lets clean sessions in, and is a node like any other when the others are there."""
     cluster = Cluster(3, directory=tmp_path, cluster={"minority-start": True})
     cluster.await_votes()
+    name, topic, stored_topic = unique("c"), unique("t/"), unique("t/")
+    stored = sleeper(cluster.nodes[0], stored_topic)
     cluster.kill()
     cluster.nodes[0] = cluster.spawn(0)
     assert get(cluster.nodes[0], "/readyz")[0] == 503
-    name, topic = unique("c"), unique("t/")
     early, _ = opened_as(cluster.nodes[0], V5, name)
     early.subscribe(topic)
     early.publish(topic, b"zero")
@@ -131,6 +132,8 @@ def test_a_node_may_start_without_its_cluster(tmp_path):
     publisher = opened(cluster.nodes[1])
     publisher.publish(topic, b"from there", qos=1)
     assert early.expect_message().payload == b"from there"
+    publisher.publish(stored_topic, b"for the store", qos=1)
+    assert resumed(cluster.nodes[0], V5, stored).expect_message().payload == b"for the store"
     opened_as(cluster.nodes[2], V5, name)
     assert early.expect(DISCONNECT).reason == 0x8E
     cluster.stop()

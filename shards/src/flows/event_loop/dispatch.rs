@@ -59,7 +59,14 @@ impl Shard {
     }
 
     pub(super) fn check_restored(&mut self) {
-        if self.lifecycle.awaits_restored() && self.outbound.unconfirmed_interest().is_empty() {
+        if !self.lifecycle.awaits_restored() {
+            return;
+        }
+        // with `minority-start`, a node opens before its first lease, and its routes are confirmed only with a majority
+        let has_no_lease = self.fence.lease_until_ns() == Some(0);
+        let skipped = self.config.routes_stream().filter(|_| has_no_lease);
+        let is_skipped = |(stream, _): &(u8, u64)| skipped.is_some_and(|it| it.0 == *stream);
+        if self.outbound.unconfirmed_interest().iter().all(is_skipped) {
             self.lifecycle.report_restored(self.me);
         }
     }
