@@ -29,6 +29,8 @@ impl ProtocolLevel {
     pub const OLD_PASSWORDS: Self = Self(11);
     /// A session is handed over with the messages of its QoS 2 jobs that have had their PUBREC.
     pub(crate) const RELEASED_JOBS: Self = Self(11);
+    /// A node answers a pre-vote. The peer's own level decides, since a restarted node may have stored a lower one.
+    pub(crate) const PRE_VOTE: Self = Self(11);
 }
 
 /// The levels that have changed the state machine. They stay for good, because a stored log replays under the rules of its time.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use corqtt_cluster::{
-    Answer, Applied, Entry, NodeId, Output, Peers, RaftFailure, RaftNode, RaftTiming,
+    Answer, Applied, Entry, NodeId, Output, Peers, ProtocolLevel, RaftFailure, RaftNode, RaftTiming,
 };
 use corqtt_quic::{Arrival, Endpoint, Identity, PendingLink};
 use tokio::task::JoinSet;
@@ -120,7 +120,7 @@ async fn keep_link(endpoint: Arc<Endpoint>, peers: Arc<Peers>, peer: NodeId, add
     loop {
         tries.tick().await;
         if let Ok(link) = endpoint.dial(address, b"").await {
-            peers.set(peer, link.clone());
+            peers.set(peer, link.clone(), ProtocolLevel::SUPPORTED);
             link.closed().await;
             peers.remove(peer);
         }
@@ -501,13 +501,65 @@ fn a_silent_leader_is_waited_for_only_until_another_one_leads() {
             pending.admit(b"").await.expect("a link")
         };
         let (link, _unread) = tokio::join!(follower.endpoint.dial(address, b""), admitting);
-        follower.peers.set(id(former), link.expect("a link"));
+        let link = link.expect("a link");
+        follower
+            .peers
+            .set(id(former), link, ProtocolLevel::SUPPORTED);
         cluster.node(former).raft.stop().await;
         // this request's own limit is longer than the test's, so only the change of leader can end it
         let asking = tokio::time::timeout(LIMIT, follower.raft.confirmed_index(2 * LIMIT));
         let (asked, agreed) = tokio::join!(asking, follower.ban("after"));
         assert!(asked.is_ok(), "it still waits for the former leader");
         assert_eq!(agreed, Ok(Answer::Done));
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_peer_of_the_previous_release_is_not_asked_for_a_pre_vote() {
+    run(async {
+        let mut cluster = Cluster::new().await;
+        let (leader, _) = cluster.leader().await;
+        let (number, older) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        cluster.all_have(&["before"]).await;
+        let peers = cluster.node(number).peers.clone();
+        until("a link", || peers.link(id(older)).is_some()).await;
+        let link = peers.link(id(older)).expect("it is up");
+        peers.set(id(older), link, ProtocolLevel::MINIMUM);
+        let term = cluster.node(number).raft.metrics().term;
+        // neither grants a pre-vote now
+        cluster.node(older).raft.stop().await;
+        cluster.stop(leader).await;
+        let raft = &cluster.node(number).raft;
+        until("an election", || raft.metrics().term > term).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_follower_that_is_cut_off_keeps_its_term_and_forgets_its_leader() {
+    run(async {
+        let mut cluster = Cluster::new().await;
+        let (leader, _) = cluster.leader().await;
+        let follower = cluster.node(leader % 3 + 1);
+        cluster.all_have(&["before"]).await;
+        let others = cluster.running().filter(|node| node.id != follower.id);
+        let mut links = Vec::new();
+        for (from, to) in others.flat_map(|other| [(follower, other), (other, follower)]) {
+            until("a link", || from.peers.link(to.id).is_some()).await;
+            links.push((from, to.id, from.peers.link(to.id).expect("it is up")));
+        }
+        links
+            .iter()
+            .for_each(|(from, to, _)| from.peers.remove(*to));
+        let term = follower.raft.metrics().term;
+        until("no leader", || follower.raft.leader().is_none()).await;
+        assert_eq!(cluster.node(leader).ban("without").await, Ok(Answer::Done));
+        assert_eq!(follower.raft.metrics().term, term);
+        for (from, to, link) in links {
+            from.peers.set(to, link, ProtocolLevel::SUPPORTED);
+        }
+        cluster.all_have(&["before", "without"]).await;
         cluster.stop_all().await;
     });
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::comparison;
 use super::dialler::Dialler;
-use super::hello::Hello;
+use super::hello::{Hello, level_of};
 use super::relay::{self, Hold};
 use super::shared::Shared;
 use crate::carrier::Carrier;
@@ -235,7 +235,7 @@ struct Linked<'a>(&'a Dialler, NodeId);
 impl<'a> Linked<'a> {
     /// Makes `link` the one that this node uses for `peer`.
     fn new(dialler: &'a Dialler, peer: NodeId, link: &Link, relay: Option<NodeId>) -> Self {
-        dialler.shared.peers.set(peer, link.clone());
+        dialler.shared.peers.set(peer, link.clone(), level_of(link));
         dialler.shared.totals.begun(peer, link.clone());
         dialler.shared.broken_links.set_relay(peer, relay);
         Self(dialler, peer)

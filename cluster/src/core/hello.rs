@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 
 use compact_str::CompactString;
+use corqtt_quic::Link;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::NodeId;
@@ -63,9 +64,9 @@ pub(super) fn cluster_of(peers: &Peers, peer: NodeId) -> Option<Option<NonZeroU6
     Some(Hello::decode(peers.link(peer)?.answer())?.cluster)
 }
 
-/// The highest protocol level that a peer speaks; `None`: there is no link to it.
-pub(super) fn level_of(peers: &Peers, peer: NodeId) -> Option<ProtocolLevel> {
-    Some(Hello::decode(peers.link(peer)?.answer())?.level)
+/// The highest protocol level that the other end of a link speaks.
+pub(super) fn level_of(link: &Link) -> ProtocolLevel {
+    Hello::decode(link.answer()).map_or_default(|hello| hello.level)
 }
 
 #[cfg(test)]

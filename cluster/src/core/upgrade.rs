@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sets and raises the cluster's protocol level; see [`crate::level`].
 
-use super::hello::level_of;
 use super::shared::{Shared, TRY_MAX};
 use crate::entry::{Entry, NodeId};
 use crate::level::ProtocolLevel;
@@ -13,7 +12,7 @@ impl Shared {
     /// was raised.
     pub(super) fn can_follow(&self, node: NodeId) -> bool {
         let needed = self.raft.look(Machine::protocol_level);
-        level_of(&self.peers, node).is_some_and(|level| level >= needed)
+        self.peers.level(node).is_some_and(|level| level >= needed)
     }
 
     /// Sets the highest protocol level before any node can join a new cluster. There is no older member yet, so the first
@@ -45,7 +44,7 @@ impl Shared {
     ) -> Result<(), RaftFailure> {
         let others = members.iter().filter(|row| row.node != self.me);
         let level = others
-            .map(|row| level_of(&self.peers, row.node).unwrap_or(ProtocolLevel::MINIMUM))
+            .map(|row| self.peers.level(row.node).unwrap_or(ProtocolLevel::MINIMUM))
             .fold(ProtocolLevel::SUPPORTED, Ord::min);
         // `members` is empty until a founder has its own row
         if !members.is_empty() && level > self.raft.look(Machine::protocol_level) {

@@ -122,6 +122,7 @@ impl Openraft {
             enable_heartbeat: false,
             // `allow_elections` enables elections after a delay
             enable_elect: false,
+            enable_pre_vote: Some(true),
             election_timeout_min: timing.election().start.as_millis() as u64,
             election_timeout_max: timing.election().end.as_millis() as u64,
             // openraft's own step-down begins with a leadership transfer, which peers do not know; see `step_down_if_removed`
@@ -156,6 +157,13 @@ impl Openraft {
         })
     }
 
+    /// openraft names the last leader for as long as pre-votes fail, so a follower forgets a silent one by itself.
+    fn heard_leader(&self, metrics: &RaftMetrics<Types>) -> Option<NodeId> {
+        let is_silent = (metrics.last_leader_contact)
+            .is_some_and(|at| Instant::elapsed(&at.into_inner()) > self.timing.leader_silence());
+        NodeId::new(metrics.current_leader.filter(|_| !is_silent)?)
+    }
+
     /// Returns when this leader has a recent answer from a quorum, or no longer leads.
     async fn await_quorum(&self) {
         let lease = self.timing.election().end;
@@ -168,7 +176,7 @@ impl Openraft {
 }
 
 /// Enables elections once a starting node has had time to link and hear its leader. openraft's election timer has run while
-/// the snapshot was read, so the node would otherwise stand at once, and its higher term would depose a healthy leader.
+/// the snapshot was read, so the node would otherwise stand at once. Beside peers without pre-vote, it would depose their leader.
 async fn allow_elections(raft: Raft, timing: RaftTiming) {
     // sleep in steps, so that one stall of this thread does not use up the whole delay
     const HEARTBEATS: u32 = 6;
@@ -248,7 +256,7 @@ impl Consensus for Openraft {
             last: metrics.last_log_index.unwrap_or(0),
             applied: metrics.last_applied.map_or(0, |id| id.index),
             snapshot: metrics.snapshot.map_or(0, |id| id.index),
-            leader: metrics.current_leader.and_then(NodeId::new),
+            leader: self.heard_leader(&metrics),
             voters: sets
                 .map(|set| set.iter().copied().filter_map(NodeId::new).collect())
                 .collect(),
@@ -261,9 +269,7 @@ impl Consensus for Openraft {
     }
 
     fn leader(&self) -> Option<NodeId> {
-        let metrics = self.raft.metrics();
-        let leader = metrics.borrow_watched().current_leader;
-        leader.and_then(NodeId::new)
+        self.heard_leader(&self.raft.metrics().borrow_watched())
     }
 
     fn look(&self, look: &mut dyn FnMut(&Machine)) {

@@ -31,6 +31,7 @@ use super::wire::{
 };
 use super::{Raft, Types, Vote};
 use crate::entry::NodeId;
+use crate::level::ProtocolLevel;
 
 const VERSION: u8 = 1;
 const APPEND: u8 = 1;
@@ -38,6 +39,7 @@ const VOTE: u8 = 2;
 const SNAPSHOT: u8 = 3;
 pub(crate) const PROPOSE: u8 = 4;
 pub(crate) const CONFIRM: u8 = 5;
+const PRE_VOTE: u8 = 6;
 
 /// The pause before an unreachable peer is tried again.
 pub(super) const BACKOFF: Duration = Duration::from_millis(50);
@@ -48,13 +50,13 @@ const APPEND_MAX: Duration = Duration::from_secs(10);
 /// The links that this node has dialled, by peer.
 #[derive(Debug, Default)]
 pub struct Peers {
-    links: Mutex<BTreeMap<NodeId, Link>>,
+    links: Mutex<BTreeMap<NodeId, (Link, ProtocolLevel)>>,
 }
 
 impl Peers {
-    /// Registers the link to a peer.
-    pub fn set(&self, peer: NodeId, link: Link) {
-        lock(&self.links).insert(peer, link);
+    /// Registers the link to a peer that speaks up to this protocol `level`.
+    pub fn set(&self, peer: NodeId, link: Link, level: ProtocolLevel) {
+        lock(&self.links).insert(peer, (link, level));
     }
 
     /// Forgets the link to a peer.
@@ -70,7 +72,12 @@ impl Peers {
     /// The link to a peer, if one is up.
     #[must_use]
     pub fn link(&self, peer: NodeId) -> Option<Link> {
-        lock(&self.links).get(&peer).cloned()
+        lock(&self.links).get(&peer).map(|(link, _)| link.clone())
+    }
+
+    /// The highest protocol level that a peer speaks; `None`: there is no link to it.
+    pub(crate) fn level(&self, peer: NodeId) -> Option<ProtocolLevel> {
+        lock(&self.links).get(&peer).map(|(_, level)| *level)
     }
 
     /// Sends a peer a request of this `kind`, and waits up to `limit` for the answer.
@@ -196,6 +203,20 @@ impl RaftNetworkV2<Types> for Peer {
         Ok(answer.into())
     }
 
+    async fn pre_vote(
+        &mut self,
+        question: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        // an older peer cannot be asked, and the election itself finds out what it would have said
+        if self.peers.level(self.id()?).ok_or(AskError::NoLink)? < ProtocolLevel::PRE_VOTE {
+            return Ok(VoteResponse::new(question.vote, None, true));
+        }
+        let question = wire::VoteRequest::from(question);
+        let answer: wire::VoteResponse = self.ask(PRE_VOTE, &question, option.hard_ttl()).await?;
+        Ok(answer.into())
+    }
+
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -264,6 +285,13 @@ async fn vote(raft: &Raft, request: wire::VoteRequest) -> Result<wire::VoteRespo
     Ok(raft.vote(request.into()).await?.into())
 }
 
+async fn pre_vote(
+    raft: &Raft,
+    request: wire::VoteRequest,
+) -> Result<wire::VoteResponse, Rejection> {
+    Ok(raft.pre_vote(request.into()).await?.into())
+}
+
 /// Answers a peer's Raft request. Returns `None` if `kind` is not one of Raft's own.
 pub(super) async fn answer(
     raft: &Raft,
@@ -275,6 +303,7 @@ pub(super) async fn answer(
     Ok(Some(match kind {
         APPEND => written(&take_entries(raft, synced, read(rest)?).await),
         VOTE => written(&vote(raft, read(rest)?).await),
+        PRE_VOTE => written(&pre_vote(raft, read(rest)?).await),
         SNAPSHOT => written(&snapshot.take(raft, read(rest)?).await),
         _ => return Ok(None),
     }))

@@ -39,6 +39,11 @@ impl RaftTiming {
     pub(super) fn election(self) -> Range<Duration> {
         self.timeout * 8 / 5..self.timeout * 14 / 5
     }
+
+    /// After this long without a word from their leader, all voters have stood for election.
+    pub(super) fn leader_silence(self) -> Duration {
+        2 * self.election().end
+    }
 }
 
 impl Default for RaftTiming {

@@ -11,7 +11,7 @@ import pytest
 from durability.cluster.links import drop_port
 from harness import V5, Deadline, unique
 from harness.cluster import PORTS, Cluster, get, running
-from harness.faults.nodes import follower, leader
+from harness.faults.nodes import cut_off, follower, leader
 from harness.ports import free_ports
 from harness.sessions import HASTY, is_logged, namespaces, resumed, sleeper, throughout
 from harness.traffic.tally import LEASE_SECONDS
@@ -137,6 +137,21 @@ def test_a_node_may_start_without_its_cluster(tmp_path):
     opened_as(cluster.nodes[2], V5, name)
     assert early.expect(DISCONNECT).reason == 0x8E
     cluster.stop()
+
+
+@pytest.mark.full
+def test_a_follower_that_returns_after_a_cut_deposes_no_leader(tmp_path):
+    with namespaces(3) as network, running(tmp_path, network=network) as cluster:
+
+        def term_of(place):
+            with cluster.inside(place):
+                return cluster.nodes[place].metric("corqtt_raft_term")
+
+        before = term_of(leader(cluster))
+        with cut_off(cluster, follower(cluster), 2 * LEASE_SECONDS):
+            pass
+        cluster.await_ready()
+        assert [term_of(place) for place in cluster.places] == [before] * 3
 
 
 @pytest.mark.full
