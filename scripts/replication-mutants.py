@@ -61,6 +61,7 @@ MUTANTS = {
         "if files().exists(&stale) {",
         BROKERS + "test_an_adopted_node_gets_its_store_back and redb",
     ),
+    "10-other-history": (GROUP + "follower.rs", "leader.lacks(own)", "leader.lacks(own) && false", UNIT + "a_newer_disk_image"),
 }
 
 

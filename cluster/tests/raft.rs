@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use corqtt_cluster::{
     Answer, Applied, Entry, NodeId, Output, Peers, ProtocolLevel, RaftFailure, RaftNode, RaftTiming,
 };
+use corqtt_port::integrity::DamageFlag;
 use corqtt_quic::{Arrival, Endpoint, Identity, PendingLink};
 use tokio::task::JoinSet;
 
@@ -308,6 +309,20 @@ impl Cluster {
             }
             assert!(begun.elapsed() < LIMIT, "nobody leads");
             tries.tick().await;
+        }
+    }
+
+    /// Stops all nodes, and puts the first two back to where they were before `between`.
+    async fn restore_two(&mut self, between: impl AsyncFnOnce(&Self)) {
+        self.stop_all().await;
+        let images = [0, 1].map(|at| Directory::copy_of(self.directories[at].path()));
+        for number in 1..=3 {
+            self.start(number).await;
+        }
+        between(self).await;
+        self.stop_all().await;
+        for (image, directory) in images.into_iter().zip(&self.directories) {
+            image.restore(directory.path());
         }
     }
 
@@ -642,4 +657,60 @@ fn few_large_entries_are_compacted_and_a_node_that_missed_them_catches_up() {
         cluster.all_have(&[&large]).await;
         cluster.stop_all().await;
     });
+}
+
+#[test]
+fn entries_that_only_a_newer_disk_image_has_are_replaced() {
+    run(async {
+        let mut cluster = Cluster::new().await;
+        let forgotten = async |cluster: &Cluster| {
+            assert_eq!(cluster.node(3).ban("forgotten").await, Ok(Answer::Done));
+            cluster.all_have(&["forgotten"]).await;
+        };
+        cluster.restore_two(forgotten).await;
+        for number in 1..=2 {
+            cluster.start(number).await;
+        }
+        // with a plain counter, this entry could have the id of the forgotten one
+        assert_eq!(cluster.node(1).ban("after").await, Ok(Answer::Done));
+        cluster.start(3).await;
+        cluster.all_have(&["after"]).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_node_whose_snapshot_the_others_have_forgotten_ends_as_damaged() {
+    // at its return, the others' log is shorter than its own, or longer
+    for entries in [1, 200] {
+        run(async {
+            let mut cluster = Cluster::new().await;
+            let large = "x".repeat(60_000);
+            let forgotten = async |cluster: &Cluster| {
+                for _ in 0..150 {
+                    assert_eq!(cluster.node(3).ban(&large).await, Ok(Answer::Done));
+                }
+                until("a snapshot", || cluster.node(3).raft.metrics().snapshot > 0).await;
+            };
+            cluster.restore_two(forgotten).await;
+            for number in 1..=2 {
+                cluster.start(number).await;
+            }
+            for _ in 0..entries {
+                assert_eq!(cluster.node(1).ban("after").await, Ok(Answer::Done));
+            }
+            cluster.start(3).await;
+            let ended = tokio::time::timeout(LIMIT, cluster.node(3).raft.cause_of_end());
+            ended.await.expect("it does not follow");
+            let is_damaged = |it: &Directory| DamageFlag::of(it.path()).reason().is_some();
+            assert_eq!(
+                cluster.directories.each_ref().map(is_damaged),
+                [false, false, true]
+            );
+            cluster.stop(3).await;
+            assert_eq!(cluster.node(2).ban("last").await, Ok(Answer::Done));
+            cluster.all_have(&["after", "last"]).await;
+            cluster.stop_all().await;
+        });
+    }
 }

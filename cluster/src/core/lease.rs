@@ -173,7 +173,7 @@ impl Proposer {
     }
 
     pub(crate) fn term(&self) -> u64 {
-        self.shared.raft.metrics().term
+        self.shared.raft.term()
     }
 
     pub(crate) fn leader(&self) -> Option<NodeId> {

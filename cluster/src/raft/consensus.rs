@@ -20,6 +20,7 @@ use openraft::{
 use tokio::task::JoinSet;
 
 use super::compaction::{Compaction, SNAPSHOT_ENTRIES, SNAPSHOT_REST};
+use super::history::HistoryGuard;
 use super::incoming_snapshot::IncomingSnapshot;
 use super::network::{self, InvalidQuestion, Network, Peers};
 use super::outcome::{Agreed, RaftFailure, StartError};
@@ -73,7 +74,7 @@ pub trait Consensus: Send + Sync + 'static {
 /// The Raft state of one node. An index is 0 while there is no such entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// The Raft term, which also counts elections that had no winner.
+    /// The Raft term. It rises with each election, by any amount.
     pub term: u64,
     /// The index of the last entry in the log.
     pub last: u64,
@@ -99,6 +100,7 @@ pub(super) struct Openraft {
     synced: Synced,
     timing: RaftTiming,
     incoming: IncomingSnapshot,
+    history: HistoryGuard,
     /// [`allow_elections`] and [`maintain`], which end when this is dropped.
     _tasks: JoinSet<()>,
 }
@@ -149,6 +151,7 @@ impl Openraft {
         Ok(Self {
             me,
             raft,
+            history: HistoryGuard::new(directory, tables.clone()),
             tables,
             synced,
             timing,
@@ -252,7 +255,7 @@ impl Consensus for Openraft {
         let matched =
             matched.filter_map(|(node, last)| Some((NodeId::new(*node)?, (*last)?.index)));
         RaftStatus {
-            term: metrics.current_term,
+            term: metrics.current_term.0,
             last: metrics.last_log_index.unwrap_or(0),
             applied: metrics.last_applied.map_or(0, |id| id.index),
             snapshot: metrics.snapshot.map_or(0, |id| id.index),
@@ -359,6 +362,7 @@ impl Consensus for Openraft {
             &self.raft,
             &self.synced,
             &self.incoming,
+            &self.history,
             kind,
             question,
         ))

@@ -71,7 +71,7 @@ impl IncomingSnapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Meta;
+    use crate::raft::{Meta, Term};
 
     /// Adds a chunk of the leader of `term`. Returns the whole snapshot's bytes after a chunk that ends with a dot.
     fn add(
@@ -81,7 +81,7 @@ mod tests {
         text: &'static str,
     ) -> Result<Option<Bytes>, ChunkError> {
         let whole = to.add(SnapshotChunk {
-            vote: Vote::new_committed(term, 7),
+            vote: Vote::new_committed(Term(term), 7),
             head: Meta::default().into(),
             offset,
             bytes: text.into(),

@@ -7,6 +7,7 @@ mod compaction;
 mod confirmations;
 mod consensus;
 pub(crate) mod full_disk;
+pub(crate) mod history;
 mod incoming_snapshot;
 mod journal;
 mod log;
@@ -17,6 +18,7 @@ mod outcome;
 mod replay;
 mod state;
 mod synced;
+mod term;
 mod timing;
 pub(crate) mod wire;
 
@@ -36,6 +38,7 @@ pub use node::{RaftMetrics, RaftNode};
 pub use outcome::{Agreed, RaftFailure, StartError};
 pub(crate) use replay::{replay, verify_files};
 pub use state::Applied;
+pub(crate) use term::Term;
 pub use timing::RaftTiming;
 
 use log::LogStore;
@@ -53,9 +56,10 @@ openraft::declare_raft_types!(
         R = Reply,
         NodeId = u64,
         Node = openraft::EmptyNode,
+        Term = Term,
 );
 
-pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<Term, u64>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Id = openraft::LogId<LeaderId>;
 pub(crate) type Members = openraft::Membership<u64, openraft::EmptyNode>;

@@ -23,6 +23,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
+use super::history::{HistoryGuard, LeaderLog};
 use super::incoming_snapshot::IncomingSnapshot;
 use super::state::Snapshot;
 use super::synced::Synced;
@@ -297,14 +298,29 @@ pub(super) async fn answer(
     raft: &Raft,
     synced: &Synced,
     snapshot: &IncomingSnapshot,
+    history: &HistoryGuard,
     kind: u8,
     rest: &[u8],
 ) -> Result<Option<Vec<u8>>, InvalidQuestion> {
     Ok(Some(match kind {
-        APPEND => written(&take_entries(raft, synced, read(rest)?).await),
+        APPEND => {
+            let request = read(rest)?;
+            let taking = async {
+                history.admit(raft, LeaderLog::of_entries(&request)).await?;
+                take_entries(raft, synced, request).await
+            };
+            written(&taking.await)
+        }
         VOTE => written(&vote(raft, read(rest)?).await),
         PRE_VOTE => written(&pre_vote(raft, read(rest)?).await),
-        SNAPSHOT => written(&snapshot.take(raft, read(rest)?).await),
+        SNAPSHOT => {
+            let chunk = read(rest)?;
+            let taking = async {
+                history.admit(raft, LeaderLog::of_snapshot(&chunk)).await?;
+                snapshot.take(raft, chunk).await
+            };
+            written(&taking.await)
+        }
         _ => return Ok(None),
     }))
 }

@@ -14,6 +14,7 @@ use super::consensus::{Consensus, Openraft};
 use super::network::{self, CONFIRM, InvalidQuestion, PROPOSE, Peers};
 use super::outcome::{Agreed, RaftFailure, StartError};
 use super::state::Applied;
+use super::term::Term;
 use super::timing::RaftTiming;
 use super::wire;
 use crate::entry::{Entry, NodeId, decode_entry, encode_entry};
@@ -38,7 +39,7 @@ pub struct RaftNode {
 /// The Raft metrics of one node. An index is 0 while there is no such entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftMetrics {
-    /// The Raft term, which also counts elections that had no winner.
+    /// The elections that the Raft term counts, won or not.
     pub term: u64,
     /// The index of the last entry in the log.
     pub last: u64,
@@ -110,6 +111,11 @@ impl RaftNode {
         self.consensus.leader()
     }
 
+    /// The Raft term, of which the metrics have only a part.
+    pub(crate) fn term(&self) -> u64 {
+        self.consensus.standing().term
+    }
+
     /// This node leads, or has a link to the node that does.
     pub(super) fn reaches_leader(&self) -> bool {
         let is_reached = |leader| leader == self.me || self.peers.link(leader).is_some();
@@ -120,7 +126,7 @@ impl RaftNode {
     pub fn metrics(&self) -> RaftMetrics {
         let status = self.consensus.standing();
         RaftMetrics {
-            term: status.term,
+            term: Term(status.term).elections(),
             last: status.last,
             applied: status.applied,
             snapshot: status.snapshot,
@@ -241,8 +247,13 @@ impl RaftNode {
         if leader == self.me {
             return within(limit, self.consensus.confirm()).await;
         }
+        let applied = self.look(Machine::applied);
         let asking = self.peers.ask(leader, CONFIRM, &(), limit);
-        self.while_led_by(leader, asking).await
+        let index = self.while_led_by(leader, asking).await?;
+        // a leader behind this node has another history, which its next entries will show
+        (index >= applied)
+            .then_some(index)
+            .ok_or(RaftFailure::NoLeader)
     }
 
     /// As [`Self::confirmed_index`], but on the leader too in a confirmation that the members share.

@@ -114,6 +114,10 @@ impl Tables {
         look(&lock(&self.0).machine)
     }
 
+    pub(super) fn last_applied(&self) -> Option<Id> {
+        lock(&self.0).last
+    }
+
     pub(super) fn compaction<T>(&self, look: impl FnOnce(&Compaction) -> T) -> T {
         look(&lock(&self.0).compaction)
     }

@@ -57,7 +57,7 @@ fn vote_and_entries_are_there_after_a_restart() {
     let directory = Directory::new();
     run(async {
         let mut log = LogStore::open(directory.path()).expect("a log");
-        log.save_vote(&Vote::new(3, 7)).await.expect("a disk");
+        log.save_vote(&Vote::new(Term(3), 7)).await.expect("a disk");
         let entries = (1..=20).map(|index| blank_ent(3, 7, index));
         log.blocking_append(entries).await.expect("a disk");
         log.truncate_after(Some(blank_ent(3, 7, 15).log_id))
@@ -74,7 +74,7 @@ fn vote_and_entries_are_there_after_a_restart() {
         let mut log = LogStore::open(directory.path()).expect("a log");
         assert_eq!(
             log.reader().read_vote().await.expect("a disk"),
-            Some(Vote::new(3, 7))
+            Some(Vote::new(Term(3), 7))
         );
         let state = log.get_log_state().await.expect("a disk");
         assert_eq!(state.last_purged_log_id.map(|id| id.index), Some(4));
@@ -100,16 +100,6 @@ fn later_entries_are_not_sent_in_place_of_purged_ones() -> std::io::Result<()> {
     })
 }
 
-/// What a kill would leave of an open log.
-fn copy_of(directory: &Path) -> Directory {
-    let copy = Directory::new();
-    std::fs::create_dir_all(copy.path()).expect("a disk");
-    for file in std::fs::read_dir(directory).expect("a log").flatten() {
-        std::fs::copy(file.path(), copy.path().join(file.file_name())).expect("a disk");
-    }
-    copy
-}
-
 async fn assert_has(log: &mut LogStore, entries: &[LogEntry]) {
     assert_eq!(
         log.reader().try_get_log_entries(..).await.expect("a disk"),
@@ -123,7 +113,7 @@ async fn with_journal(directory: &Path) -> LogStore {
     let mut log = LogStore::open(directory).expect("a log");
     log.start_journal();
     // a vote is written behind all earlier changes
-    log.save_vote(&Vote::new(1, 7)).await.expect("a disk");
+    log.save_vote(&Vote::new(Term(1), 7)).await.expect("a disk");
     log
 }
 
@@ -155,7 +145,7 @@ fn a_log_with_a_journal_has_its_synced_entries_after_each_kill() {
             log.blocking_append([entry]).await.expect("a disk");
             log.synced().upto(index).await.expect("a disk");
             assert_has(&mut log, &entries).await;
-            let copy = copy_of(directory.path());
+            let copy = Directory::copy_of(directory.path());
             if step % 60 == 0 {
                 log = with_journal(copy.path()).await;
                 directory = copy;
@@ -183,7 +173,7 @@ fn a_small_append_needs_only_the_journal_and_a_start_misses_it() {
             .await
             .expect("a disk");
         log.synced().upto(0).await.expect("a disk");
-        let copy = copy_of(directory.path());
+        let copy = Directory::copy_of(directory.path());
         std::fs::remove_file(copy.path().join(JOURNAL_FILE)).expect("a journal");
         let error = verify_files(copy.path()).expect_err("an entry is lost");
         assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{error}");
@@ -199,7 +189,7 @@ fn a_journal_is_not_replayed_over_what_an_older_release_has_written() -> Result<
             .await
             .expect("a disk");
         log.synced().upto(0).await.expect("a disk");
-        copy_of(directory.path())
+        Directory::copy_of(directory.path())
     });
     let database = redb::Database::open(copy.path().join(LOG_FILE))?;
     let (begun, newer) = (database.begin_write()?, blank_ent(2, 7, 0));
@@ -269,7 +259,7 @@ fn a_follower_confirms_no_entry_before_it_is_on_disk() {
         let (raft, synced) = (raft(&log, directory.path()).await, log.synced());
         let append = |previous: Option<u64>, entries: Range<u64>| {
             let request = AppendEntriesRequest {
-                vote: Vote::new_committed(3, 7),
+                vote: Vote::new_committed(Term(3), 7),
                 prev_log_id: previous.map(|index| blank_ent(3, 7, index).log_id),
                 entries: entries.map(|index| blank_ent(3, 7, index)).collect(),
                 leader_commit: None,
@@ -325,7 +315,7 @@ fn a_leader_sends_an_entry_during_its_sync_but_calls_it_committed_only_afterward
         log.blocking_append([entry.clone()]).await.expect("a log");
         for leader_commit in [None, Some(entry.log_id)] {
             let request = AppendEntriesRequest {
-                vote: Vote::new_committed(3, 1),
+                vote: Vote::new_committed(Term(3), 1),
                 prev_log_id: None,
                 entries: vec![entry.clone()],
                 leader_commit,

@@ -61,8 +61,8 @@ impl From<VoteResponse> for raft::VoteResponse<Types> {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AppendRequest {
-    vote: Vote,
-    previous: Option<Id>,
+    pub(super) vote: Vote,
+    pub(super) previous: Option<Id>,
     pub(crate) entries: Vec<LogEntry>,
     pub(crate) committed: Option<Id>,
 }
@@ -130,7 +130,7 @@ impl From<AppendResult<Types>> for AppendResponse {
 /// Describes a snapshot of the main Raft, in each of its chunks and at the start of its file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct SnapshotHead {
-    last: Option<Id>,
+    pub(super) last: Option<Id>,
     members: StoredMembers,
     pub(super) id: String,
 }
@@ -138,7 +138,7 @@ pub(super) struct SnapshotHead {
 impl From<Meta> for SnapshotHead {
     fn from(meta: Meta) -> Self {
         let last = meta.last_log_id;
-        let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));
+        let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term.0, last.index));
         Self {
             last,
             members: meta.last_membership,
@@ -219,7 +219,7 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::raft::network::read;
-    use crate::raft::{Members, Proposal};
+    use crate::raft::{Members, Proposal, Term};
 
     pub(crate) const VOTE_REQUEST: &[u8] = b"\x04\x07\x00\x01\x03\x07\xac\x02";
     pub(crate) const VOTE_RESPONSE: &[u8] = b"\x04\x07\x01\x00\x01\x03\x07\x05";
@@ -235,7 +235,7 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn vote() -> Vote {
-        Vote::new_committed(4, 7)
+        Vote::new_committed(Term(4), 7)
     }
 
     fn members() -> Members {
@@ -260,7 +260,7 @@ pub(crate) mod tests {
 
     #[test]
     fn votes_keep_their_bytes() {
-        let request = raft::VoteRequest::<Types>::new(Vote::new(4, 7), Some(id(300)));
+        let request = raft::VoteRequest::<Types>::new(Vote::new(Term(4), 7), Some(id(300)));
         assert_pinned(VoteRequest::from(request.clone()), VOTE_REQUEST);
         assert_eq!(
             read::<VoteRequest>(VOTE_REQUEST).map(Into::into),

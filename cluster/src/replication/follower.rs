@@ -15,6 +15,7 @@ use super::machine::snapshot;
 use super::protocol::{Answer, Request, Response, rows_of};
 use super::replica::LocalReplica;
 use crate::machine::ReplicaId;
+use crate::raft::history::LeaderLog;
 use crate::raft::wire::AppendResponse;
 use crate::threads::run_blocking;
 
@@ -103,6 +104,7 @@ impl LocalReplica {
                 purged,
                 ..
             } => {
+                self.check_history(&LeaderLog::of_entries(&request))?;
                 let bytes = rows.len() as u64 + RECORD_BYTES * request.entries.len() as u64;
                 let reserved = self.log().reserve(bytes);
                 self.check(reserved)?;
@@ -137,6 +139,19 @@ impl LocalReplica {
                 Some(Answer::Installed(installed.ok()?.vote))
             }
         }
+    }
+
+    /// Rule 10: the engine cannot undo what it has applied, so a replica with another history fails, and is replaced.
+    fn check_history(&self, leader: &LeaderLog<'_>) -> Option<()> {
+        let committed = {
+            let log = self.log();
+            log.id_at(log.committed())
+        };
+        if committed.is_some_and(|own| leader.lacks(own)) {
+            self.fail("it has entries that its store does not have, as after a restore from disk images of different age");
+            return None;
+        }
+        Some(())
     }
 
     fn is_far_behind(&self) -> bool {

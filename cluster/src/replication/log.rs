@@ -14,13 +14,14 @@ use corqtt_port::files::files;
 use corqtt_port::integrity::{self, DamageFlag, Scan};
 use corqtt_port::locks::lock;
 use corqtt_port::simulation::reached;
+use openraft::vote::RaftTerm;
 use openraft::{Entry, EntryPayload};
 use serde::{Deserialize, Serialize};
 
 use super::segments::{self, Extent, Found, Located, Segments};
 use crate::machine::ReplicaId;
 use crate::raft::wire::written;
-use crate::raft::{Id, LeaderId, LogEntry, Members, Meta, Proposal, StoredMembers, Vote};
+use crate::raft::{Id, LeaderId, LogEntry, Members, Meta, Proposal, StoredMembers, Term, Vote};
 
 /// The log's directory in that of its replica.
 pub(super) const DIRECTORY: &str = "log";
@@ -32,7 +33,7 @@ const PURGED_ENTRIES_MIN: u64 = 8192;
 /// Stands for the last entry of an empty log.
 pub(super) const NO_ENTRY: Id = Id {
     leader_id: LeaderId {
-        term: 0,
+        term: Term(0),
         node_id: 0,
     },
     index: 0,
@@ -191,7 +192,10 @@ impl Log {
 
     /// Makes `id` the only member, in a new term. Only while Raft does not run, and no other replica can be named.
     pub(super) fn force_alone(&mut self, id: ReplicaId) -> io::Result<()> {
-        let term = self.vote().map_or(0, |vote| vote.leader_id.term) + 1;
+        let term = self
+            .vote()
+            .map_or_default(|vote| vote.leader_id.term)
+            .next();
         self.save_vote(Vote::new(term, id))?;
         self.append([Entry {
             log_id: Id::new(LeaderId { term, node_id: id }, index_of(self.last()) + 1),
@@ -381,14 +385,14 @@ impl ReplicaLog {
         if let Some(id) = founder {
             let first = Some(Id::new(
                 LeaderId {
-                    term: 1,
+                    term: Term(1),
                     node_id: id,
                 },
                 1,
             ));
             index.purged.last_log_id = first;
             index.purged.last_membership = StoredMembers::new(first, single_voter(id));
-            (index.vote, index.committed) = (Some(Vote::new(1, id)), 1);
+            (index.vote, index.committed) = (Some(Vote::new(Term(1), id)), 1);
         }
         let segments = Segments::create(&replica.join(DIRECTORY), &index.state())?;
         files().sync_directory(replica)?;

@@ -21,6 +21,7 @@ use super::view::{MainRaft, View};
 use super::writer::LogWriter;
 use crate::entry::NodeId;
 use crate::machine::ReplicaId;
+use crate::raft::Term;
 
 /// What all replicas of a node use.
 #[derive(Clone)]
@@ -90,7 +91,7 @@ pub(super) struct LocalReplica {
     followers: Mutex<BTreeMap<ReplicaId, Follower>>,
     following: Mutex<Following>,
     /// The term of the last vote that an earlier process has cast.
-    opened_term: u64,
+    opened_term: Term,
 }
 
 impl LocalReplica {
@@ -103,7 +104,7 @@ impl LocalReplica {
     ) -> Self {
         let vote = writer.log().lock().vote();
         Self {
-            opened_term: vote.map_or(0, |vote| vote.leader_id.term),
+            opened_term: vote.map_or_default(|vote| vote.leader_id.term),
             host,
             owner,
             directory,

@@ -331,6 +331,34 @@ fn a_node_whose_log_has_lost_its_end_is_repaired_from_the_others() {
 }
 
 #[test]
+fn a_copy_from_a_newer_disk_image_than_the_others_is_replaced() {
+    // the others' log is shorter than that copy's at its return, or longer
+    for commits in [1, 60] {
+        run(3, 7, async |world| {
+            let images = [OWNER, 1].map(|at| {
+                let node = &world.nodes[at];
+                (at, Directory::copy_of(&node.directory), node.disk.image())
+            });
+            let acknowledged = world.shared().acknowledged.clone();
+            world.await_commits(40).await;
+            for at in 0..3 {
+                world.kill(at).await;
+            }
+            let before = world.replica_on(2);
+            world.shared().acknowledged = acknowledged;
+            for (at, files, engines) in images {
+                files.restore(&world.nodes[at].directory);
+                world.nodes[at].disk = engines.into();
+                world.start(at);
+            }
+            world.await_commits(commits).await;
+            world.assert_whole().await;
+            assert_ne!(world.replica_on(2), before);
+        });
+    }
+}
+
+#[test]
 fn the_log_is_purged_but_never_beyond_what_the_engine_has_synced() {
     run(3, 8, async |world| {
         for _ in 0..6 {

@@ -20,6 +20,31 @@ impl Directory {
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
+
+    /// A copy of `original` with all that is below it.
+    pub(crate) fn copy_of(original: &Path) -> Self {
+        let copy = Self::new();
+        copy_tree(original, &copy.0).expect("a disk");
+        copy
+    }
+
+    /// Replaces `original` by this copy.
+    pub(crate) fn restore(self, original: &Path) {
+        std::fs::remove_dir_all(original).expect("a directory");
+        std::fs::rename(&self.0, original).expect("one file system");
+    }
+}
+
+fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(to)?;
+    for entry in std::fs::read_dir(from)?.flatten() {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        match from.is_dir() {
+            true => copy_tree(&from, &to)?,
+            false => _ = std::fs::copy(from, to)?,
+        }
+    }
+    Ok(())
 }
 
 impl Drop for Directory {

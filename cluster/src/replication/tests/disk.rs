@@ -132,6 +132,23 @@ impl Disk {
         lock(&self.own).clone()
     }
 
+    /// A copy of what the engines have synced.
+    pub(super) fn image(&self) -> Self {
+        let copy = |engine: &Engine| {
+            Arc::new(Engine {
+                synced: Mutex::new(lock(&engine.synced).clone()),
+                ..Engine::default()
+            })
+        };
+        let followers = lock(&self.followers);
+        let followers = followers.iter().map(|(path, it)| (path.clone(), copy(it)));
+        Self {
+            own: Mutex::new(copy(&self.own())),
+            followers: Mutex::new(followers.collect()),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn lose_unsynced(&self) {
         for engine in lock(&self.followers).values().chain([&self.own()]) {
             let mut live = lock(&engine.live);
