@@ -2,12 +2,9 @@
 //! The fjall engine: a log-structured merge tree in a directory. A commit is one batch in its journal. A torn batch at
 //! the journal's end is cut off before the database is opened.
 
-mod files;
 mod image;
 mod indexes;
-mod journal;
 mod leftovers;
-mod names;
 mod options;
 mod pressure;
 mod reclaim;
@@ -20,6 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
+pub(crate) use corqtt_fjall::verify;
+use corqtt_fjall::{journal, verify_before_open};
 use corqtt_platform::page_cache::forget_unwritten;
 use corqtt_port::integrity::{DamageFlag, Scan, SyncMark, damaged};
 use corqtt_port::locks::{read_lock, write_lock};
@@ -31,15 +30,15 @@ use super::engine::{
     Each, Engine, EngineError, KEY_BYTES_MAX, Reader, Result, Revoker, Row, Rows, Snapshot, Span,
     SpanRows, Table, Walk, note_damage, probe,
 };
-pub(crate) use files::verify;
 use indexes::RemovedKeys;
 use leftovers::Leftovers;
-pub(crate) use names::DIRECTORY;
 use options::table_options;
 use pressure::Pressure;
 use reclaim::{BULK_TABLES, Reclaimer, are_flushed, copied_bytes};
 use renewal::Renewal;
 pub(crate) use salvage::salvage;
+
+pub(crate) const DIRECTORY: &str = "fjall";
 
 /// A commit waits for flushes while the memtables take more than this many times their limit. One large commit takes nearly
 /// three, and its flush has to overlap with the next.
@@ -483,7 +482,7 @@ fn open(directory: &Path, options: EngineOptions) -> Result<Open> {
     } else {
         VERIFIED_AHEAD_BYTES
     };
-    files::verify_before_open(&directory, table_bytes_max)?;
+    verify_before_open(&directory, table_bytes_max)?;
     let written = journal::recover(&directory, options.synced)?;
     let named = |error: fjall::Error| match is_damage(&error) {
         true => damaged(&directory, &error.to_string()).into(),

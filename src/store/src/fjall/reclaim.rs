@@ -271,7 +271,7 @@ impl Reclaimer {
             let begun = Instant::now();
             let compacted = compact(&keyspace).inspect_err(|error| {
                 log::warn!(table = table.name(), error:% = error; "cannot reclaim the space of deleted rows: the table's compaction failed");
-                let verified = super::files::verify(&directory.join(super::names::DIRECTORY), &mut Scan::default());
+                let verified = corqtt_fjall::verify(&directory.join(super::DIRECTORY), &mut Scan::default());
                 drop(flag.note(verified.and_then(|bad| bad.map_or(Ok(()), Err))));
             });
             (begun.elapsed(), compacted.unwrap_or(false).then_some(table))

@@ -7,8 +7,9 @@
 
 use std::time::{Duration, Instant};
 
+use corqtt_fjall::journal::ITEM_BYTES;
+
 use super::JOURNALS_BYTES_MAX;
-use super::journal::ITEM_BYTES;
 use crate::engine::{Row, Table};
 use crate::idle::{self, Idleness};
 use crate::row_scope::is_tombstone;

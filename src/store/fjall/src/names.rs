@@ -4,17 +4,15 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::engine::Table;
-
-pub(crate) const DIRECTORY: &str = "fjall";
 pub(super) const KEYSPACES: &str = "keyspaces";
 pub(super) const TABLES: &str = "tables";
 pub(super) const BLOBS: &str = "blobs";
 
-/// Every release has created the tables in their order, behind fjall's own keyspace. A crash meanwhile leaves a gap in the ids.
-pub(super) fn keyspace_id(database: &Path, table: Table) -> io::Result<u64> {
-    let (found, at) = (numbered(&database.join(KEYSPACES), "")?, table as usize + 1);
-    Ok(match found.len() == Table::ALL.len() + 1 {
+/// The id of the keyspace at `position` among the `count` that were created in order, behind fjall's own. A crash meanwhile
+/// leaves a gap in the ids.
+pub fn keyspace_id(database: &Path, position: usize, count: usize) -> io::Result<u64> {
+    let (found, at) = (numbered(&database.join(KEYSPACES), "")?, position + 1);
+    Ok(match found.len() == count + 1 {
         true => found[at].0,
         false => at as u64,
     })

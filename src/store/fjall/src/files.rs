@@ -129,7 +129,7 @@ fn verify_version(database: &Path) -> io::Result<()> {
 }
 
 /// Checks the manifests of a closed database, and its table files if they take at most `table_bytes_max`.
-pub(super) fn verify_before_open(database: &Path, table_bytes_max: u64) -> io::Result<()> {
+pub fn verify_before_open(database: &Path, table_bytes_max: u64) -> io::Result<()> {
     verify_version(database)?;
     let (mut tables, mut bytes) = (Vec::new(), 0);
     for keyspace in keyspaces(database)? {
@@ -151,7 +151,7 @@ pub(super) fn verify_before_open(database: &Path, table_bytes_max: u64) -> io::R
 
 /// Reads all files of a database, which may be open. Returns the first blob file with wrong bytes, which costs no more than the
 /// messages in them. Any other damage is an error.
-pub(crate) fn verify(database: &Path, scan: &mut Scan) -> io::Result<Option<io::Error>> {
+pub fn verify(database: &Path, scan: &mut Scan) -> io::Result<Option<io::Error>> {
     verify_version(database)?;
     journal::verify(database, scan)?;
     let mut bad_blob = None;

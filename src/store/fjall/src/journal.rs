@@ -36,7 +36,7 @@ const CLEAR: u8 = 4;
 /// 64 MiB or more, would strain a small `memory-max`.
 const READ_BYTES: usize = 1 << 20;
 /// What an item takes beside its key and value.
-pub(super) const ITEM_BYTES: usize = 21;
+pub const ITEM_BYTES: usize = 21;
 /// The journals may take this part of the disk's free space, and at least so much.
 const FREE_PART: u64 = 4;
 const LONG_BYTES_MIN: u64 = 2 << 20;
@@ -66,13 +66,13 @@ struct Intact {
     rest: Vec<u8>,
 }
 
-pub(super) fn all(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+pub fn all(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     numbered(database, ".jnl")
 }
 
 /// Whether the journals take too much of a small disk, which still has room to flush the memtables. While the disk `lacks_room`,
 /// all but the shortest do.
-pub(super) fn is_too_long(database: &Path, unflushed_bytes: u64, lacks_room: bool) -> bool {
+pub fn is_too_long(database: &Path, unflushed_bytes: u64, lacks_room: bool) -> bool {
     let journals = all(database).unwrap_or_default();
     // a new journal is sparse
     let bytes = |(_, path): &(u64, PathBuf)| path.metadata().map_or(0, |file| file.blocks() * 512);
@@ -83,7 +83,7 @@ pub(super) fn is_too_long(database: &Path, unflushed_bytes: u64, lacks_room: boo
 
 /// Replaces the journals of a closed database, whose rows are all in table files, with an empty one. Returns the deleted files,
 /// whose room is free once they are closed.
-pub(super) fn begin_anew(database: &Path) -> io::Result<Vec<File>> {
+pub fn begin_anew(database: &Path) -> io::Result<Vec<File>> {
     let journals = all(database)?;
     let number = journals.last().map_or(0, |(newest, _)| newest + 1);
     File::create(database.join(format!("{number}.jnl")))?.sync_all()?;
@@ -103,7 +103,7 @@ pub(super) fn begin_anew(database: &Path) -> io::Result<Vec<File>> {
 ///
 /// # Errors
 /// On an I/O error, or when a journal has damage that a crash cannot explain.
-pub(super) fn recover(database: &Path, synced: bool) -> io::Result<[u64; 2]> {
+pub fn recover(database: &Path, synced: bool) -> io::Result<[u64; 2]> {
     let (mark, mut journals) = (SyncMark::read(database), all(database)?);
     let (number, path) = newest(database, journals.pop(), mark)?;
     let read_all = |path: &Path| {
