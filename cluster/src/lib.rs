@@ -34,12 +34,12 @@ mod tick;
 pub use carrier::{Carrier, StreamMetrics};
 pub use core::{
     ADMIN_REQUEST_MAX, Activity, AdminRequest, BackupMember, BackupState, Bootstrap, BrokenLink,
-    Change, Core, CoreError, CoreEvent, CoreMetrics, CoreSettings, CoreStatus, Credentials,
-    DEFAULT_REPLICAS, GossipMetrics, Gossiping, JoinPolicy, LostMajority, MemberStatus,
-    NetworkFault, OnApplied, Opened, OwnRows, PeerMetrics, Presence, Proposer, RecordError,
-    Recovery, Redundancy, RemovalCost, Roster, StartNotices, StatisticsAsked, StopMode,
-    Surroundings, begin, forget_if_removed, found_offline, is_member_directory,
-    set_raft_files_aside, verify_raft_directory,
+    Change, CopyState, Core, CoreError, CoreEvent, CoreMetrics, CoreSettings, CoreStatus,
+    Credentials, DEFAULT_REPLICAS, GossipMetrics, Gossiping, JoinPolicy, LostMajority,
+    MemberStatus, NetworkFault, OnApplied, Opened, OwnRows, PeerMetrics, Presence, Proposer,
+    RecordError, Recovery, Redundancy, RemovalCost, Roster, StartNotices, StatisticsAsked,
+    StopMode, StoreCopy, Surroundings, begin, forget_if_removed, found_offline,
+    is_member_directory, set_raft_files_aside, verify_raft_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};

@@ -73,7 +73,7 @@ pub use metrics::{CoreMetrics, GossipMetrics, PeerMetrics, StatisticsAsked};
 pub use network_faults::NetworkFault;
 pub use node::{Opened, StopMode, begin};
 pub use records::RecordError;
-pub use recovery::{Recovery, found_offline};
+pub use recovery::{CopyState, Recovery, StoreCopy, found_offline};
 pub use redundancy::Redundancy;
 pub use rejoin::forget_if_removed;
 pub use removal::{Activity, LostMajority, RemovalCost};

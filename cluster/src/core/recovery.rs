@@ -10,6 +10,8 @@
 //!  4  its files are copied over the old ones, and it is deleted; after a crash the next start repeats this step
 //! ```
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::num::NonZeroU64;
@@ -19,9 +21,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compact_str::CompactString;
+use corqtt_port::handover::Fate;
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::store;
-use corqtt_port::tenants::is_record;
 use corqtt_wire::{date_will, encode_will};
 use futures_util::future::try_join_all;
 use redb::StorageBackend;
@@ -32,7 +34,7 @@ use super::event::OwnRows;
 use super::local_node::{self, LocalNode};
 use crate::entry::{Delta, Entry, NodeId, Timeouts, Will};
 use crate::level::ProtocolLevel;
-use crate::machine::{Answer, Machine, MemberRowCounts};
+use crate::machine::{Answer, Machine, MemberRowCounts, Replica, Role};
 use crate::raft::{JOURNAL_FILE, LOG_FILE as LOG, RaftNode, RaftTiming, replay};
 
 const NODE: &str = "node";
@@ -50,6 +52,28 @@ const DECIDED: &str = "recovered";
 /// How many entries are proposed together, and how long writing them may take.
 const ENTRIES_AT_ONCE: usize = 256;
 const WRITE_MAX: Duration = Duration::from_secs(60);
+
+/// A replica that a placement lists on this node.
+#[derive(Clone, Debug)]
+pub struct StoreCopy {
+    pub owner: NodeId,
+    /// The owner's name.
+    pub name: CompactString,
+    /// For [`crate::find_replica`].
+    pub replica: u64,
+    pub state: CopyState,
+}
+
+/// What a placement says of a replica's rows, from the worst to the best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CopyState {
+    /// It may have only a part of its snapshot, or of the entries that make the snapshot consistent.
+    Learner,
+    /// It lacks the entries that the other voters have committed without it, if there are any.
+    MayLag,
+    /// It has every committed entry.
+    Complete,
+}
 
 /// The cluster state of a stopped node. This value locks the Raft log, so the node cannot start while it exists.
 #[derive(Debug)]
@@ -81,6 +105,21 @@ impl Recovery {
         })
     }
 
+    /// The id of the cluster that a Raft directory belongs to, after finishing an interrupted recovery in it.
+    ///
+    /// # Errors
+    /// The directory exists, and cannot be read or written.
+    pub fn cluster_in(directory: &Path) -> io::Result<Option<NonZeroU64>> {
+        resume(directory)?;
+        match local_node::member_of(directory) {
+            Ok((_, cluster)) => Ok(Some(cluster)),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Other) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// This node's Raft id.
     #[must_use]
     pub const fn node(&self) -> NodeId {
@@ -105,10 +144,48 @@ impl Recovery {
         !self.tables.placement(self.node).0.replicas.is_empty()
     }
 
-    /// How many client ids are banned.
+    /// The replicas on this node, including those of its own store. They are ordered by name, and a store's best comes first.
     #[must_use]
-    pub fn bans(&self) -> usize {
-        self.tables.bans().filter(|entry| !is_record(entry)).count()
+    pub fn copies(&self) -> Vec<StoreCopy> {
+        let mut copies = Vec::new();
+        for owner in self.tables.nodes() {
+            let (placement, _) = self.tables.placement(owner.node);
+            for (&replica, &Replica { node, role }) in &placement.replicas {
+                let state = match role {
+                    Role::New | Role::Learner => CopyState::Learner,
+                    _ if placement.may_lead_alone(replica, |_| true) => CopyState::Complete,
+                    _ => CopyState::MayLag,
+                };
+                copies.extend((node == self.node).then(|| StoreCopy {
+                    owner: owner.node,
+                    name: owner.name.clone(),
+                    replica,
+                    state,
+                }));
+            }
+        }
+        copies.sort_by_key(|copy| (copy.name.clone(), Reverse(copy.state)));
+        copies
+    }
+
+    /// The member that holds a client's persistent session.
+    #[must_use]
+    pub fn holder_of(&self, client_id: &str) -> Option<NodeId> {
+        self.tables.holder_of(client_id)
+    }
+
+    /// The sessions that a member has yet to delete from its store, each with the log index and the reason of its end there.
+    /// Running hand-overs count as aborted.
+    #[must_use]
+    pub fn ended_of(&self, node: NodeId) -> BTreeMap<CompactString, (u64, Fate)> {
+        let ended = self.tables.ended_of(node).into_iter();
+        let ended = ended.chain(self.tables.copies_moving_to(node));
+        ended.map(|(id, epoch, fate)| (id, (epoch, fate))).collect()
+    }
+
+    /// The list of bans, which also has the records of tenants and withdrawals.
+    pub fn bans(&self) -> impl Iterator<Item = &str> {
+        self.tables.bans().map(CompactString::as_str)
     }
 
     /// How many retained wills the new cluster publishes.
@@ -124,19 +201,24 @@ impl Recovery {
     }
 
     /// Founds a cluster of this node alone, with the old cluster's bans, retained wills and number of replicas. Returns the
-    /// new cluster id.
+    /// new cluster id. `merged` names the other members whose stores this node has taken over from its copies.
     ///
     /// # Errors
     /// For example, the directory cannot be written, or `dead-node-timeout` is shorter than three leases. The node then
     /// belongs entirely to the old cluster or entirely to the new one.
-    pub fn carry_out(self, name: &str, timeouts: Timeouts) -> io::Result<NonZeroU64> {
-        let cluster = self.decide(name, timeouts)?;
+    pub fn carry_out(
+        &self,
+        name: &str,
+        timeouts: Timeouts,
+        merged: &[&str],
+    ) -> io::Result<NonZeroU64> {
+        let cluster = self.decide(name, timeouts, merged)?;
         install(&self.directory)?;
         Ok(cluster)
     }
 
     /// Backs up the old files, founds the new cluster in a draft directory, and commits to it by a rename.
-    fn decide(&self, name: &str, timeouts: Timeouts) -> io::Result<NonZeroU64> {
+    fn decide(&self, name: &str, timeouts: Timeouts, merged: &[&str]) -> io::Result<NonZeroU64> {
         let (directory, draft) = (&self.directory, self.directory.join(DRAFT));
         fs::create_dir_all(self.aside())?;
         mirror(directory, &self.aside())?;
@@ -149,9 +231,9 @@ impl Recovery {
         // the node keeps its Raft id and its incarnation counter
         fs::copy(directory.join(NODE), draft.join(NODE))?;
         let replicas = self.tables.replicas();
-        let bans = self.tables.bans().map(|ban| ban.as_str());
+        let (bans, records) = (self.bans(), self.tables.merge_records(self.cluster, merged));
         let wills = self.tables.retained_wills().into_iter();
-        let cluster = write_cluster(&draft, name, timeouts, replicas, bans, Vec::new(), wills)?;
+        let cluster = write_cluster(&draft, name, timeouts, replicas, bans, records, wills)?;
 
         fs::rename(&draft, directory.join(DECIDED))?;
         sync(directory)?;
@@ -379,7 +461,7 @@ mod tests {
             },
         ];
         run(found(local_node.node, path, &entries, &[]))?;
-        let new = Recovery::read(path)?.decide("own", timeouts)?;
+        let new = Recovery::read(path)?.decide("own", timeouts, &["lost"])?;
         fs::write(path.join(LOG), "half of a copy")?;
 
         let after = Recovery::read(path)?;
@@ -392,6 +474,17 @@ mod tests {
                 .eq([local_node.node])
         );
         assert!(after.tables.is_banned("bad"));
+        let record = after.tables.record("merged/lost").map(|row| &row.value);
+        assert_eq!(
+            record,
+            Some(&[&[1][..], &cluster.get().to_be_bytes()].concat())
+        );
+
+        after.carry_out("own", timeouts, &[])?;
+        drop(after);
+        let again = Recovery::read(path)?.tables;
+        assert_eq!(again.merged_from("lost"), Some(cluster.get()));
+        assert_eq!(again.merged_from("own"), None);
         Ok(())
     }
 }

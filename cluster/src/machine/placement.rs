@@ -5,6 +5,7 @@
 //! begins no incarnation while another node is named.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use compact_str::{CompactString, format_compact};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,10 @@ const PREFIX: &str = "store/";
 const REPLICAS: &str = "replicas";
 /// The first byte of an encoded placement.
 const VERSION: u8 = 1;
+/// This and a node's name are the key of the record that says that a recovery has taken over the node's store. The value is
+/// [`MERGED_VERSION`], and the id of the cluster that was given up (big endian).
+const MERGED: &str = "merged/";
+const MERGED_VERSION: u8 = 1;
 
 /// A replica's id in its Raft group. It is random, so a replica that is made again never casts the vote of a lost one.
 pub(crate) type ReplicaId = u64;
@@ -220,6 +225,29 @@ impl Machine {
         let record = self.record(&key(owner));
         let read = record.and_then(|row| Some((Placement::decode(&row.value)?, row.version)));
         read.unwrap_or_default()
+    }
+
+    /// The former cluster in which the node of this name had a store that a recovery has taken over.
+    pub(crate) fn merged_from(&self, name: &str) -> Option<u64> {
+        let record = self.record(&format_compact!("{MERGED}{name}"))?;
+        let cluster = record.value.strip_prefix(&[MERGED_VERSION])?;
+        Some(u64::from_be_bytes(cluster.try_into().ok()?))
+    }
+
+    /// The records for [`Self::merged_from`] after a recovery from `cluster` that takes over the stores of these nodes.
+    pub(crate) fn merge_records(
+        &self,
+        cluster: NonZeroU64,
+        names: &[&str],
+    ) -> Vec<(String, Vec<u8>)> {
+        let earlier = self.records().filter(|(key, _)| key.starts_with(MERGED));
+        let earlier = earlier.map(|(key, record)| (key.to_string(), record.value.clone()));
+        let value = [&[MERGED_VERSION][..], &cluster.get().to_be_bytes()].concat();
+        let mut records = BTreeMap::from_iter(earlier);
+        for name in names {
+            records.insert(format!("{MERGED}{name}"), value.clone());
+        }
+        Vec::from_iter(records)
     }
 
     pub(crate) fn is_led_elsewhere(&self, owner: NodeId) -> bool {

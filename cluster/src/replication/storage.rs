@@ -103,6 +103,14 @@ pub trait LocalStores: SnapshotSource {
     /// Restarts the process, whose start is to call [`find_returned`].
     fn restart(&self);
 
+    /// Restarts the process with an empty store, because a recovery has taken over the one that it had in `cluster`.
+    ///
+    /// # Errors
+    /// When the empty store cannot be created.
+    fn give_up(&self, _cluster: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Records that this node's copy of the store of `node` is damaged.
     fn report_damage(&self, _node: &str, _damage: &str) {}
 }

@@ -193,7 +193,10 @@ impl Supervisor {
                 });
             }
             _ if Instant::now() < self.retry_at => return,
-            Some(primary) => self.dissolve(&primary).await,
+            Some(primary) => match self.merged_from(view, primary.id()) {
+                Some(cluster) => self.give_up(cluster).await,
+                None => self.dissolve(&primary).await,
+            },
             None if view.replicas > 1 && !view.is_stopping => self.found(view).await,
             None => Ok(()),
         };
@@ -295,6 +298,22 @@ impl Supervisor {
         log::info!("this node's store is no longer replicated");
         find_replica(&self.settings.directory, primary.id())
             .map_or(Ok(()), |path| files().remove_dir_all(&path))
+    }
+
+    /// The former cluster of the node's own store, if a recovery has taken that store over from a copy.
+    fn merged_from(&self, view: &View, primary: ReplicaId) -> Option<u64> {
+        view.merged_from.filter(|former| {
+            let mut replicas = storage::list(&self.settings.directory);
+            replicas.any(|(cluster, id, _)| (cluster, id) == (*former, primary))
+        })
+    }
+
+    /// The cluster has the store's messages already, and would get them twice.
+    async fn give_up(&mut self, cluster: u64) -> io::Result<()> {
+        // an embedded broker runs on for a moment
+        self.retry_at = Instant::now() + RETRY;
+        let stores = self.host.stores.clone();
+        run_blocking(move || stores.give_up(cluster)).await
     }
 
     fn is_primary(&self, id: ReplicaId) -> bool {

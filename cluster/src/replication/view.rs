@@ -84,6 +84,8 @@ pub(crate) struct View {
     pub(crate) replicas: usize,
     /// `dead-node-timeout`.
     pub(crate) dead_node: Duration,
+    /// See [`Machine::merged_from`].
+    pub(crate) merged_from: Option<u64>,
     pub(crate) is_stopping: bool,
     /// This node is leaving for good.
     pub(crate) is_leaving: bool,
@@ -92,7 +94,7 @@ pub(crate) struct View {
 impl View {
     /// A view in which all members are linked. `None` unless `me` is a member.
     pub(crate) fn new(me: NodeId, tables: &Machine) -> Option<Self> {
-        tables.node(me)?;
+        let own = tables.node(me)?;
         Some(Self {
             me,
             cluster: tables.cluster()?,
@@ -102,6 +104,7 @@ impl View {
                 .collect(),
             replicas: tables.replicas().into(),
             dead_node: tables.timeouts()?.dead_node,
+            merged_from: tables.merged_from(&own.name),
             is_stopping: false,
             is_leaving: false,
         })

@@ -167,14 +167,18 @@ pub(super) fn verify(from: impl Read, activity: &'static str) -> anyhow::Result<
     while let Some((_, page)) = reader.page()? {
         progress.add(page.len());
     }
-    let taken_at = UNIX_EPOCH + Duration::from_millis(manifest.taken_at_ms).min(TIME_MAX);
     Ok(format!(
         "{} from {} of release {}, as of {}",
         size(progress.finish()),
         outcome::counted(manifest.stores.len() as u64, "node"),
         manifest.release,
-        humantime::format_rfc3339_seconds(taken_at)
+        wall_time(manifest.taken_at_ms)
     ))
+}
+
+/// A Unix time in ms, for people.
+pub(super) fn wall_time(at_ms: u64) -> humantime::Rfc3339Timestamp {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms).min(TIME_MAX))
 }
 
 /// Writes what is read through it.

@@ -56,6 +56,8 @@ mod redb;
 mod redis;
 mod renamed;
 #[cfg(feature = "full")]
+mod replacement;
+#[cfg(feature = "full")]
 mod replicated;
 mod reserve;
 mod restore;
@@ -534,6 +536,10 @@ fn open_as(
     let lock = directory.map(|path| lock(settings.way, path)).transpose()?;
     // release the reserved disk space, because crash recovery and the restore need disk space too
     directory.map(|path| Reserve::new(path, 0).release());
+    #[cfg(feature = "full")]
+    if let Some((path, node)) = directory.zip(location.node) {
+        replacement::finish(path, &node.raft_dir)?;
+    }
     let place = location.place();
     let previous = lock
         .as_ref()

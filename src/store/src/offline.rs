@@ -102,7 +102,7 @@ pub fn run(
         // the engine that stands in for it has no sessions
         return run_on_damaged(command, (way, &aside), "the store waits for a copy", out);
     }
-    let opened = open_verified(&location, command, options);
+    let opened = open_verified(&location, loads, options);
     let engine = match (opened, location.directory()) {
         (Err(error), Some(path)) if !loads => {
             let flag = DamageFlag::of(path);
@@ -236,13 +236,13 @@ fn execute(
 }
 
 /// Opens the store. A check and a dump read its files first, so that neither begins with an engine that fails halfway.
-fn open_verified(
+pub(super) fn open_verified(
     location: &Location<'_>,
-    command: &StoreCommand,
+    creates: bool,
     options: EngineOptions,
 ) -> anyhow::Result<Box<dyn Engine>> {
     let flag = DamageFlag::of(&location.storage.path);
-    let engine = location.engine(matches!(command, StoreCommand::Load(_)), options, &flag)?;
+    let engine = location.engine(creates, options, &flag)?;
     check_format(&*engine, location)?;
     if let Some(path) = location.directory().filter(|_| options.checks) {
         let verified = verify_engine(location.storage.way, path, &mut Scan::default());

@@ -4,17 +4,16 @@
 import contextlib
 import os
 import random
-import shutil
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from durability.cluster.test_recovery import recover
 from harness import V5, Deadline
 from harness.backup import Operator, corqtt
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster, is_ready
+from harness.recovered import Survivor
 from harness.restored import restored_broker, restored_cluster
 from harness.servers.redis import Redis, store_flags
 from harness.sessions import HASTY, await_adoption, sleeper
@@ -96,13 +95,10 @@ def test_a_restore_publishes_the_wills_that_the_cluster_was_holding_back(
 def test_a_recovered_node_publishes_the_retained_wills_of_all_nodes(own_cluster: Start) -> None:
     cluster = own_cluster(count=2)
     devices = fleet(cluster.nodes[0], "status/lost", 3) | fleet(cluster.nodes[1], "status/own", 3)
-    shutil.copy(cluster.nodes[1].conf, cluster.directory / "1.yml")
+    survivor = Survivor(cluster, 1)
     cluster.kill()
-    status, said = recover(cluster, "--confirm")
-    assert status == 0 and "6 retained wills" in said
-    cluster.bring_back(1)
-    cluster.await_ready(1)
-    await_status(cluster.nodes[1], "status/#", devices, b"offline")
+    assert "6 retained wills" in survivor.recover("--confirm")
+    await_status(survivor.start(), "status/#", devices, b"offline")
 
 
 def test_a_node_without_a_majority_admits_a_clean_session_and_counts_its_will(own_cluster: Start) -> None:

@@ -106,12 +106,16 @@ class Traffic:
                 for task in tasks:
                     task.result()
 
+    def publish(self):
+        """Lets the publishers run, and returns what is acknowledged once each has made progress."""
+        self._publishing.set()
+        self._await_progress()
+        return dict(self.acknowledged)
+
     def back_up(self, operator):
         """What was acknowledged before a backup began, and the backup. The publishers run from shortly before its snapshots
         until shortly after, or a slow download would make the next one larger."""
-        self._publishing.set()
-        self._await_progress()
-        acknowledged = dict(self.acknowledged)
+        acknowledged = self.publish()
         with operator.download(self.nodes[-1]) as response:
             self._await_progress()
             self._publishing.clear()

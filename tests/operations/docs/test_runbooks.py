@@ -163,7 +163,7 @@ def test_the_last_copy_is_adopted(site):
 @pytest.mark.full
 @RUNBOOKS.runs("Recover from a lost majority")
 def test_a_lost_majority_is_recovered(site):
-    site.queue_messages(1)
+    site.queue_messages(2)
     site.kill(2)
     site.kill(3)
     preview, confirmation = RUNBOOKS["Recover from a lost majority"]

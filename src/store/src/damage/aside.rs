@@ -25,7 +25,7 @@ use crate::engine::{Engine, Result, Salvaged, Table};
 use crate::row_scope::{is_log_position, is_retained};
 use crate::{check, create_with, name, salvage, sync_names};
 
-const ASIDE: &str = "DAMAGED-STORE";
+pub(crate) const ASIDE: &str = "DAMAGED-STORE";
 /// A file in [`ASIDE`], with which the operator gives up waiting for a copy.
 const ACCEPT: &str = "ACCEPT";
 pub(crate) const DELETED: &str = "the store's files were deleted";
@@ -172,7 +172,8 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-fn copy(
+/// Commits the readable rows of the closed engine in `from` to another engine.
+pub(crate) fn copy(
     way: StorageWay,
     from: &Path,
     tables: &[Table],

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Builds one store from the stores in a backup.
+//! Builds one store from the stores in a backup, or from a [`Survivor`]'s store and copies.
 //!
 //! ```text
 //!   pages ──► a staged store for each node ──► outboxes are delivered between them ──► merged into the new store
@@ -10,10 +10,11 @@
 
 mod merge;
 mod staged;
+mod survivor;
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use corqtt_port::integrity::DamageFlag;
@@ -27,7 +28,8 @@ use super::{Location, NEW, UNFINISHED, directories, is_store, lock, name, rows, 
 use crate::backup::Manifest;
 use crate::set_format;
 pub use merge::Imported;
-use staged::Loading;
+use staged::{Loading, Staged};
+pub use survivor::{Recovered, SourceReport, Survivor};
 
 /// The directory below `storage-path` that has the staged stores.
 const STAGING: &str = "RESTORE";
@@ -105,14 +107,12 @@ impl<'a> Import<'a> {
         if !engine.is_remote() {
             set_format(&mut *engine, UNFINISHED)?;
         }
-        let (staging, count) = (location.storage.path.join(STAGING), manifest.stores.len());
-        let budget = Budget::of_follower(2 * MEMORY_BYTES / count as u64);
-        let stores = (0..count).map(|at| Loading::create(&staging.join(at.to_string()), budget));
+        let staging = location.storage.path.join(STAGING);
         Ok(Self {
             destination,
             manifest,
             engine,
-            stores: stores.collect::<anyhow::Result<_>>()?,
+            stores: create_staged(&staging, manifest.stores.len())?,
             staging,
         })
     }
@@ -124,10 +124,7 @@ impl<'a> Import<'a> {
 
     /// Fills the new store, after the last page. `progress` gets the bytes of each commit.
     pub fn merge(&mut self, progress: &mut dyn FnMut(usize)) -> anyhow::Result<Imported> {
-        let stores = self.stores.drain(..).zip(&self.manifest.stores);
-        let stores = stores.map(|(store, info)| store.open(info, self.manifest.taken_at_ms));
-        let mut stores = stores.collect::<anyhow::Result<Vec<_>>>()?;
-        staged::deliver_outboxes(&mut stores)?;
+        let mut stores = open_staged(std::mem::take(&mut self.stores), self.manifest)?;
         // Redis has no lock, so a broker may have started on these keys meanwhile
         let engine = &mut *self.engine;
         ensure!(
@@ -145,4 +142,19 @@ impl<'a> Import<'a> {
         sync_names(&self.destination.directories)?;
         Ok(set_format(&mut *self.engine, rows::FORMAT)?)
     }
+}
+
+fn create_staged(directory: &Path, count: usize) -> anyhow::Result<Vec<Loading>> {
+    let budget = Budget::of_follower(2 * MEMORY_BYTES / count as u64);
+    let create = |at: usize| Loading::create(&directory.join(at.to_string()), budget);
+    (0..count).map(create).collect()
+}
+
+/// Opens the stores of the manifest, which have all their rows, and lets them deliver their outboxes to each other.
+fn open_staged(stores: Vec<Loading>, manifest: &Manifest) -> anyhow::Result<Vec<Staged>> {
+    let stores = stores.into_iter().zip(&manifest.stores);
+    let stores = stores.map(|(store, info)| store.open(info, manifest.taken_at_ms));
+    let mut stores = stores.collect::<anyhow::Result<Vec<_>>>()?;
+    staged::deliver_outboxes(&mut stores)?;
+    Ok(stores)
 }

@@ -23,6 +23,8 @@ use crate::{FORMAT, STARTS, check, paging, row_list, rows, stored_number};
 
 /// Names the new store in outboxes. No node has this Raft id.
 pub(super) const MERGED: u64 = 0;
+/// The most stale sessions that one commit ends.
+const RELEASED_AT_ONCE: usize = 1024;
 
 /// Messages for a shared group or for a session that has moved go to the new store, which has all sessions.
 fn targets() -> ForwardTargets {
@@ -34,7 +36,7 @@ fn targets() -> ForwardTargets {
 }
 
 /// A store that is still getting its pages.
-pub(super) struct Loading(Fjall);
+pub(super) struct Loading(pub(super) Box<dyn Engine>);
 
 impl Loading {
     pub(super) fn create(directory: &Path, budget: Budget) -> anyhow::Result<Self> {
@@ -44,7 +46,7 @@ impl Loading {
                 .mode(0o700)
                 .create(directory)?;
             let engine = Fjall::open(directory, budget.into(), DamageFlag::of(directory))?;
-            anyhow::Ok(Self(engine))
+            anyhow::Ok(Self(Box::new(engine)))
         };
         create().with_context(|| format!("{} cannot be made", directory.display()))
     }
@@ -74,17 +76,17 @@ impl Loading {
     /// Replays the intent records, and ends the stale sessions.
     pub(super) fn open(self, info: &StoreInfo, taken_at_ms: u64) -> anyhow::Result<Staged> {
         let reader = self.0.reader()?;
-        let starts = stored_number(&self.0, STARTS)?.unwrap_or(0);
+        let starts = stored_number(&*self.0, STARTS)?.unwrap_or(0);
         // the adoption counts as one more start
         let starts = u32::try_from(starts.saturating_add(1))?;
-        let mut store =
-            AdoptedStore::open(Box::new(self.0), "the backup", paging::limits(0), None)?;
+        let mut store = AdoptedStore::open(self.0, "the backup", paging::limits(0), None)?;
         store.settle(&targets())?;
-        let stale = info
-            .stale
-            .iter()
-            .map(|stale| (stale.client_id.clone(), stale.epoch, stale.fate));
-        store.release_all(&stale.collect::<Vec<_>>(), &targets())?;
+        for stale in info.stale.chunks(RELEASED_AT_ONCE) {
+            let stale = stale
+                .iter()
+                .map(|stale| (stale.client_id.clone(), stale.epoch, stale.fate));
+            store.release_all(&stale.collect::<Vec<_>>(), &targets())?;
+        }
         let offset_ms = taken_at_ms.wrapping_sub(info.calendar_ms).cast_signed();
         Ok(Staged {
             reader,

@@ -21,7 +21,7 @@ use super::logged::{Logged, Order, User};
 use crate::damage::{Record, aside};
 use crate::engine::Result;
 use crate::writer::ToWriter;
-use crate::{Location, REPLICAS, create};
+use crate::{Location, REPLICAS, create, replacement};
 
 pub(crate) struct Local {
     way: StorageWay,
@@ -96,6 +96,12 @@ impl Local {
     pub(crate) fn set_store_thread(&self, to: Sender<ToWriter>) {
         self.store_thread.get_or_init(|| to);
     }
+
+    fn restart_because(&self, why: &str) {
+        // this runs on a thread of a runtime's pool, which is in no group
+        self.group.iter().for_each(Group::enter);
+        corqtt_platform::ending::restart(why.to_owned());
+    }
 }
 
 fn described(error: anyhow::Error) -> io::Error {
@@ -154,8 +160,14 @@ impl LocalStores for Local {
 
     fn restart(&self) {
         log::warn!("this node has its store back from its adopter: this process begins anew");
-        // this runs on a thread of a runtime's pool, which is in no group
-        self.group.iter().for_each(Group::enter);
-        corqtt_platform::ending::restart("it has its store back from its adopter".to_owned());
+        self.restart_because("it has its store back from its adopter");
+    }
+
+    fn give_up(&self, cluster: u64) -> io::Result<()> {
+        replacement::prepare(self.way, &self.path, cluster, |_| Ok(())).map_err(described)?;
+        let files = replacement::former(&self.path, cluster);
+        log::warn!(files:% = files.display(); "a recovery has taken over this node's sessions: this process begins anew with an empty store");
+        self.restart_because("a recovery has taken over its sessions");
+        Ok(())
     }
 }

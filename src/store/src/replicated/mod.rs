@@ -16,4 +16,4 @@ mod overlay;
 mod start;
 
 pub(super) use local::Local;
-pub(super) use start::{apply_tail, open, take_back};
+pub(super) use start::{apply_tail, apply_tail_to_staged, open, take_back};

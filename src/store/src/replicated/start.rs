@@ -157,6 +157,29 @@ fn apply_follower_log(applier: &mut Applier, path: &Path) -> anyhow::Result<()> 
     Ok(applier.catch_up(&log, log.last_index())?)
 }
 
+/// As [`apply_tail`], for a temporary engine that has the rows of a replica's engine. `replica` is the directory with the log.
+/// An engine that `is_salvaged` also gets the entries that it has had, since they may have the rows that it has lost.
+pub(crate) fn apply_tail_to_staged(
+    engine: Box<dyn Engine>,
+    replica: &Path,
+    is_salvaged: bool,
+) -> anyhow::Result<(Box<dyn Engine>, Option<String>)> {
+    let mut applier = Applier::new(engine)?;
+    let applied = ReplicaLog::open(replica).and_then(|log| {
+        if is_salvaged && applier.applied() <= log.last_index() {
+            applier.checkpoint(&[], applier.own_replica(), log.purged_index())?;
+        }
+        Ok(applier.catch_up(&log, log.last_index())?)
+    });
+    let unfit = match applied {
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) => {
+            Some(error.to_string())
+        }
+        applied => applied.map(|()| None)?,
+    };
+    Ok((applier.engine, unfit))
+}
+
 /// Replaces the node's own engine with the one that its adopter has filled, if there is one. The node's retained messages
 /// stay, unless its disk was rolled back. After a crash the next call goes on.
 pub(crate) fn take_back(
