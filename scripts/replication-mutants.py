@@ -6,7 +6,8 @@
     scripts/replication-mutants.py --seeds=N [NAME...]   a seed of `corqtt-simulation --copies` has to fail instead
     scripts/replication-mutants.py --check   only whether each line is where it was
 
-A name begins with the number of its rule in docs/internals/replication.md. Works on a copy of the tree in target/mutants.
+A name begins with the number of its rule in docs/internals/replication.md, or with `death` for the rules of failover.md. Works on a
+copy of the tree in target/mutants.
 """
 
 import argparse
@@ -20,6 +21,8 @@ from mutants import NotJudged, broken, build, judge_all, run
 
 GROUP = "cluster/src/replication/"
 UNIT = GROUP + "tests.rs::"
+DETECTOR = "cluster/src/core/detector.rs"
+JUDGED = "cluster/src/core/detector/tests.rs::"
 BROKERS = "tests/durability/cluster/test_replicas.py::"
 
 # name: (file, what stands there once, what takes its place, the test)
@@ -62,6 +65,22 @@ MUTANTS = {
         BROKERS + "test_an_adopted_node_gets_its_store_back and redb",
     ),
     "10-other-history": (GROUP + "follower.rs", "leader.lacks(own)", "leader.lacks(own) && false", UNIT + "a_newer_disk_image"),
+    "death-within-lease": (DETECTOR, "if !may_hold_lease =>", "if !may_hold_lease || term > 0 =>", JUDGED + "waits_for_the_end"),
+    "death-within-former-lease": (
+        DETECTOR,
+        "granted_at.map_or(since, |at| at.max(since))",
+        "granted_at.unwrap_or(since)",
+        JUDGED + "a_new_leader_waits",
+    ),
+    "death-races-grant": (DETECTOR, "!tenure.refused.contains_key(&node)", "tenure.term > 0", JUDGED + "gets_no_lease_until"),
+    "death-of-unlinked-with-lease": (DETECTOR, "if is_granted {", "if is_granted && is_linked {", JUDGED + "goes_on_asking"),
+    "death-by-old-proof": (DETECTOR, "signs.crashed) < Some(member.boot)", "signs.crashed).is_none()", JUDGED + "proof_of_a_crash"),
+    "death-repeated": (
+        "cluster/src/machine/mod.rs",
+        "if !self.is_running(node, incarnation) {",
+        "if index == 0 {",
+        "cluster/src/machine/tests/failures.rs::its_repeat_spares",
+    ),
 }
 
 

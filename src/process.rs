@@ -9,13 +9,13 @@ use std::time::SystemTime;
 
 use corqtt_auth as auth;
 use corqtt_cli::start_check::{LastRead, StartCheck};
-use corqtt_cli::{backup, check, ctl, health, import, init, outcome, recover, restore};
+use corqtt_cli::{backup, check, crash, ctl, health, import, init, outcome, recover, restore};
 use corqtt_embedded::wiring::{Broker, Edges, Form, Process, Watcher};
 use corqtt_embedded::{Builder, Hooks};
 use corqtt_platform::notify::{Notifier, SERVING};
 use corqtt_platform::signals::Signals;
 use corqtt_platform::{ending, logging, memory, signals};
-use corqtt_settings::args::{self, Args, HelpForm};
+use corqtt_settings::args::{self, Args, ClusterCommand, HelpForm};
 use corqtt_settings::reload::{self, Outcome, watch};
 use corqtt_settings::{self as settings, Program, Settings};
 use corqtt_store as store;
@@ -86,7 +86,12 @@ pub fn main_of(builder: Builder, edges: Edges) -> ExitCode {
         return with_store(command, &settings);
     }
     if let Some(command) = args.cluster {
-        let done = recover::run(command, &settings, &mut std::io::stdout());
+        let done = match command {
+            ClusterCommand::Recover { is_confirmed } => {
+                recover::run(is_confirmed, &settings, &mut std::io::stdout())
+            }
+            ClusterCommand::AnnounceCrash => crash::run(&settings),
+        };
         return done.map_or_else(fail, |()| ExitCode::SUCCESS);
     }
     serve(builder, edges, &args, &settings)

@@ -325,6 +325,14 @@ pub enum Entry {
         /// The id that the will's copies are going to carry.
         name: u64,
     },
+    /// [`Self::NodeDead`], and in the same step the node's store is taken from it.
+    NodeFailed {
+        node: NodeId,
+        /// The incarnation that ends.
+        boot: Incarnation,
+        /// The node whose replica becomes the store's leader.
+        adopter: NodeId,
+    },
 }
 
 /// A part of an [`Entry::Batch`]. Each variant has the effect of the [`Entry`] of the same name.
@@ -450,6 +458,7 @@ impl Entry {
     /// The oldest format version that has this kind of entry. A reader accepts the entry with no other version.
     fn version(&self) -> u8 {
         match self {
+            Self::NodeFailed { .. } => 3,
             Self::ProtocolLevel(_)
             | Self::Batch(_)
             | Self::SetRecord { .. }
@@ -483,7 +492,7 @@ pub enum Stage {
 }
 
 /// The latest version that [`encode_entry`] writes.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// Why bytes cannot be decoded as an [`Entry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -544,6 +553,18 @@ mod tests {
         );
         let longer = [&bytes[..], &[0]].concat();
         assert_eq!(decode_entry(&longer), Err(InvalidEntry::Malformed));
+    }
+
+    #[test]
+    fn an_entry_of_format_3_is_read() {
+        let [node, adopter] = [1, 300].map(|id| NodeId::new(id).expect("it is not 0"));
+        let boot = Incarnation(7);
+        let entry = Entry::NodeFailed {
+            node,
+            boot,
+            adopter,
+        };
+        assert_eq!(decode_entry(&[3, 17, 1, 7, 0xac, 2]), Ok(entry));
     }
 
     #[test]

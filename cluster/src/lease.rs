@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// A node asks this many times per lease, so that one lost request does not end the lease.
 const QUESTIONS_PER_LEASE: u64 = 5;
+/// How long others wait for a lease to end, in leases: one, plus a margin for the drift between two clocks.
+pub(crate) const LEASES_TO_SETTLE: f64 = 1.1;
 
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)

@@ -38,7 +38,7 @@ pub use core::{
     Credentials, DEFAULT_REPLICAS, GossipMetrics, Gossiping, JoinPolicy, LostMajority,
     MemberStatus, NetworkFault, OnApplied, Opened, OwnRows, PeerMetrics, Presence, Proposer,
     RecordError, Recovery, Redundancy, RemovalCost, Roster, StartNotices, StatisticsAsked,
-    StopMode, StoreCopy, Surroundings, begin, forget_if_removed, found_offline,
+    StopMode, StoreCopy, Surroundings, announce_crash, begin, forget_if_removed, found_offline,
     is_member_directory, set_raft_files_aside, verify_raft_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};

@@ -16,8 +16,8 @@ use super::comparison;
 use super::hello::{Hello, TOO_OLD};
 use super::relay;
 use super::requests::{
-    ADMIN, APPLIED, COMPARE, COMPARE_HASH, DRAIN, HAND_OVER, IS_LEAVING, IS_RUNNING, JOIN,
-    JOIN_MAX, MEMBER, REFERENCE, RELEASE, REPLACE, REPLICA, STATISTICS,
+    ADMIN, APPLIED, COMPARE, COMPARE_HASH, DRAIN, HAND_OVER, HUNG_DISK, IS_LEAVING, IS_RUNNING,
+    JOIN, JOIN_MAX, MEMBER, REFERENCE, RELEASE, REPLACE, REPLICA, STATISTICS, WAITING,
 };
 use super::shared::Shared;
 use super::strangers::Door;
@@ -178,6 +178,12 @@ impl Answering {
         shared.note_heard(from);
         let (kind, rest) = network::split(question).ok()?;
         match kind {
+            network::CONFIRM => Some(wire::written(&shared.grant(from).await)),
+            WAITING => {
+                let holder = network::read(rest).ok()?;
+                Some(wire::written(&shared.clients_waiting_for(holder)))
+            }
+            HUNG_DISK => Some(wire::written(&shared.handle_hung_disk(from))),
             JOIN => {
                 let name: CompactString = network::read(rest).ok()?;
                 let joined = Entry::Joined { node: from, name };

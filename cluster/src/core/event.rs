@@ -35,6 +35,8 @@ pub enum CoreEvent {
     },
     /// This incarnation has announced all its rows, and the shards have applied them.
     Said(Incarnation),
+    /// A peer says that this incarnation has been declared dead. A hung disk keeps this node from applying that entry.
+    DeclaredDead(Incarnation),
     /// The deltas up to this ticket are committed, or a new incarnation's rows have replaced them.
     Committed(u64),
     /// The deltas up to this ticket (see [`crate::Proposer::push`]) are in the tables of every member that holds a lease, or

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tracks the leader, and does the leader's work beside Raft, such as choosing voters and declaring nodes dead.
+//! Tracks the leader, and does the leader's work beside Raft, such as choosing voters and removing dead members.
 //!
 //! The leader makes one change at a time, and begins one only with tables that are up to date.
 
@@ -8,29 +8,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use corqtt_port::locks::lock;
 use tokio::time::Instant;
 
 use super::deaths::{self, Deaths};
-use super::lease::LEASES_TO_SETTLE;
 use super::not_ready::Leaderless;
 use super::shared::{Shared, TRY_MAX};
 use super::voters::{self, Member};
 use crate::entry::{Entry, NodeId, Timeouts};
+use crate::lease::LEASES_TO_SETTLE;
 use crate::machine::NodeRow;
 use crate::raft::RaftFailure;
 use crate::tick::{TICK, next_tick};
 
 /// A learner that lacks no more entries than this has caught up.
 const BEHIND_MAX: u64 = 1000;
-/// For this many `dead-node-timeout`s, gossip stands in for a member's link to the leader.
-const TIMEOUTS_WITHOUT_LINK: u32 = 2;
 
 /// What the leader judges the members by.
 struct View<'a> {
     rows: &'a [NodeRow],
     timeouts: Timeouts,
-    /// When this node began to lead.
-    since: Instant,
     now: Instant,
 }
 
@@ -59,20 +56,16 @@ impl Shared {
     /// Tracks dead members, and while this node leads makes at most one change of the membership per tick.
     pub(super) async fn lead(self: Arc<Self>) {
         let began = Instant::now();
-        let mut leads_since: Option<Instant> = None;
         let mut deaths = Deaths::default();
         let mut reported = BTreeSet::new();
         loop {
             let now = Instant::now();
             deaths.handle_dead(self.dead(began, now), now);
             self.forget_starts();
-            if self.raft.leader() == Some(self.me) {
-                let since = *leads_since.get_or_insert(now);
-                if let Err(cause) = self.lead_once((began, since), &deaths, &mut reported).await {
-                    log::debug!(cause:% = cause; "a membership change failed, retrying");
-                }
-            } else {
-                leads_since = None;
+            if self.raft.leader() == Some(self.me)
+                && let Err(cause) = self.lead_once(&deaths, &mut reported).await
+            {
+                log::debug!(cause:% = cause; "a membership change failed, retrying");
             }
             next_tick(TICK).await;
         }
@@ -98,10 +91,8 @@ impl Shared {
         dead.map(|row| (row.node, row.boot)).collect()
     }
 
-    /// The process has run from `began` on, and has led from `since` on.
     async fn lead_once(
         &self,
-        (began, since): (Instant, Instant),
         deaths: &Deaths,
         reported: &mut BTreeSet<NodeId>,
     ) -> Result<(), RaftFailure> {
@@ -144,12 +135,9 @@ impl Shared {
         let view = View {
             rows: &rows,
             timeouts,
-            since,
             now: Instant::now(),
         };
-        let entry = (self.next_death(&view, began))
-            .or_else(|| self.next_holder_change(&view))
-            .or_else(|| self.next_removal(&view, deaths));
+        let entry = (self.next_holder_change(&view)).or_else(|| self.next_removal(&view, deaths));
         if let Some(entry) = entry {
             return self.raft.propose_as_leader(&entry, TRY_MAX).await.map(drop);
         }
@@ -163,36 +151,14 @@ impl Shared {
         self.apply_replicas().await
     }
 
-    /// A member's silence, counted from `since` at the earliest. A member that only gossip hears gets no lease and cannot
-    /// serve its sessions, so it counts as silent too after [`TIMEOUTS_WITHOUT_LINK`].
-    fn absence(&self, node: NodeId, since: Instant, view: &View<'_>) -> Duration {
-        let unlinked = self.link_silence(node, view.since, view.now);
-        let grace = TIMEOUTS_WITHOUT_LINK * view.timeouts.dead_node;
-        self.silent_for(node, since, view.now)
-            .max(unlinked.saturating_sub(grace))
-    }
-
-    /// Declares a member dead that has been absent for `dead-node-timeout`.
-    fn next_death(&self, view: &View<'_>, began: Instant) -> Option<Entry> {
-        let dead_node = view.timeouts.dead_node;
-        for row in view.rows {
-            if let Some(incarnation) = row.boot
-                && !row.is_dead
-                && row.node != self.me
-                && self.absence(row.node, began, view) >= dead_node
-                // long enough for a lease of the previous leader to end, and for links to return after a partition
-                && view.now >= view.since + dead_node / 2
-            {
-                let is_starting = self.is_starting(row.node, dead_node);
-                if self.is_heard(row.node) {
-                    log::warn!(node = row.name.as_str(); "a node is dead: gossip hears it, but it has no link to the leader; check the network between the two, and the UDP peer-port");
-                } else {
-                    log::warn!(node = row.name.as_str(), is_starting = is_starting; "a node is dead: nothing was heard of it");
-                }
-                return Some(Entry::death(row.node, incarnation));
-            }
+    /// See [`super::detector::Detector::absence`]. Zero until the detector knows that this node leads.
+    fn absence(&self, node: NodeId, view: &View<'_>) -> Duration {
+        let (term, is_in_gossip) = (self.raft.term(), self.is_in_gossip(node));
+        let detector = lock(&self.detector);
+        match detector.leads(term, view.now) {
+            true => detector.absence(node, is_in_gossip, view.now),
+            false => Duration::ZERO,
         }
-        None
     }
 
     /// Declares a member down that has been absent for `holder-timeout`, or takes that back.
@@ -206,7 +172,7 @@ impl Shared {
                 && self.peers.link(node).is_none()
                 && !self.is_adoptable(node, view.rows)
                 && (was_down
-                    || self.absence(node, view.since, view) >= holder_timeout
+                    || self.absence(node, view) >= holder_timeout
                         && !self.is_starting(node, holder_timeout));
             if let Some(incarnation) = row.boot
                 && is_down != was_down
@@ -247,8 +213,7 @@ impl Shared {
             node: row.node,
             votes: voters.contains(&row.node),
             // judged by absence, so a member that has not announced its rows yet counts as live
-            is_live: row.node == self.me
-                || self.absence(row.node, view.since, view) < view.timeouts.dead_node,
+            is_live: row.node == self.me || self.absence(row.node, view) < view.timeouts.dead_node,
             // a stopping node that gives up its vote declares itself dead while still linked, and must not get the vote back
             has_caught_up: !row.is_dead && has_caught_up(row.node),
         };

@@ -14,19 +14,16 @@ use corqtt_port::locks::lock;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::event::CoreEvent;
 use super::handle::Proposer;
 use super::requests::{APPLIED, JOIN_MAX};
 use super::shared::{RETRY, Shared, TRY_MAX, ToSettle};
 use crate::entry::NodeId;
-use crate::lease::Lease;
+use crate::lease::{LEASES_TO_SETTLE, Lease};
 use crate::machine::Machine;
 use crate::tick::next_tick;
-
-/// The longest wait for other members to apply a change, in leases: one, plus a margin for the drift between two clocks.
-pub(super) const LEASES_TO_SETTLE: f64 = 1.1;
 
 impl Shared {
     pub(super) async fn follow_shards(self: Arc<Self>) {
@@ -72,16 +69,37 @@ impl Shared {
                 let mut lease = lock(&self.lease);
                 (lease.ask(boottime_ns()), lease.period())
             };
-            let shared = self.clone();
+            let (shared, leader) = (self.clone(), self.raft.leader());
             asking.spawn(async move {
                 // a failed request needs no retry, because the next one follows within the lease
-                if let Ok(index) = shared.raft.shared_index(TRY_MAX).await {
+                if let Some(index) = shared.ask_for_lease().await {
                     shared.with_lease(|lease| lease.handle_answer(number, index));
                 }
             });
             while asking.try_join_next().is_some() {}
-            next_tick(period).await;
+            tokio::select! {
+                biased;
+                () = next_tick(period) => {}
+                // an election uses up most of a lease
+                Some(()) = self.await_other_leader(leader) => {}
+            }
         }
+    }
+
+    async fn ask_for_lease(&self) -> Option<u64> {
+        match self.raft.leader()? == self.me {
+            true => timeout(TRY_MAX, self.grant(self.me)).await.ok()?.ok(),
+            false => self.raft.confirmed_index(TRY_MAX).await.ok(),
+        }
+    }
+
+    /// Waits for the first entry of a leader other than `known`. Returns `None` if Raft stops first.
+    async fn await_other_leader(&self, known: Option<NodeId>) -> Option<()> {
+        let mut applied = self.applied.clone();
+        while self.raft.leader().is_none_or(|now| Some(now) == known) {
+            applied.changed().await.ok()?;
+        }
+        Some(())
     }
 
     /// How long after a commit no member can hold a lease from before it.

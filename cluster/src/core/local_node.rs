@@ -60,6 +60,13 @@ impl LocalNode {
         Ok(local_node)
     }
 
+    /// The last incarnation that was begun on a Raft directory.
+    pub(super) fn last_incarnation(directory: &Path) -> io::Result<Incarnation> {
+        let found = parse(&fs::read_to_string(directory.join("node"))?);
+        let (_, incarnation, _) = found.ok_or(io::ErrorKind::InvalidData)?;
+        Ok(incarnation)
+    }
+
     /// Begins the next incarnation, and stores its number.
     pub(crate) fn begin_again(&mut self) -> io::Result<()> {
         let next = Incarnation(self.incarnation.0 + 1);

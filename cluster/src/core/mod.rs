@@ -4,7 +4,7 @@
 //! ```text
 //!  gossip ─ Seen, Gone ─► links to all nodes ─► Raft ─► tables ─► CoreEvent::Applied ─► broker
 //!  broker ─ deltas ─► rows, one entry at a time      broker ─ applied ─► lease ─► CoreEvent::Lease
-//!  leader: makes members learners and voters; declares a node dead after `dead_node` of silence on gossip and link
+//!  leader: makes members learners and voters; grants leases, and declares the nodes dead that cannot use one
 //! ```
 //!
 //! All tasks run on one thread. Once it has started, other threads do its disk writes and name resolution.
@@ -18,13 +18,16 @@ mod callers;
 mod comparison;
 mod damage;
 mod deaths;
+mod detector;
 mod dial;
 mod dialler;
 mod discovery;
 mod event;
+mod failover;
 mod founding;
 mod handle;
 mod hello;
+mod hung_disk;
 mod join;
 mod leader;
 mod lease;
@@ -36,6 +39,7 @@ mod metrics;
 mod network_faults;
 mod node;
 mod not_ready;
+mod notice;
 mod pace;
 mod peer_cache;
 mod reception;
@@ -72,6 +76,7 @@ pub use local_node::is_member_directory;
 pub use metrics::{CoreMetrics, GossipMetrics, PeerMetrics, StatisticsAsked};
 pub use network_faults::NetworkFault;
 pub use node::{Opened, StopMode, begin};
+pub use notice::announce_crash;
 pub use records::RecordError;
 pub use recovery::{CopyState, Recovery, StoreCopy, found_offline};
 pub use redundancy::Redundancy;

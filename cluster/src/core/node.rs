@@ -20,6 +20,7 @@ use super::admin::Admin;
 use super::announce::{Announcer, Pushed};
 use super::broken_links::BrokenLinks;
 use super::callers::Callers;
+use super::detector::Detector;
 use super::event::{CoreEvent, OnEvent, OwnRows, Provide};
 use super::handle::Proposer;
 use super::hello::Hello;
@@ -137,6 +138,7 @@ pub async fn begin(
     });
     let shared = Arc::new(Shared {
         may_repair: watch::Sender::new(settings.roster.is_none()),
+        detector: Mutex::new(Detector::new(settings.timeouts, Instant::now())),
         settings,
         me,
         batcher: Batcher::new(raft.clone()),
@@ -296,6 +298,8 @@ impl Opened {
         tasks.spawn(shared.clone().keep_lease());
         tasks.spawn(shared.clone().follow_shards());
         tasks.spawn(shared.clone().lead());
+        tasks.spawn(shared.clone().detect_failures());
+        tasks.spawn(shared.clone().close_links_to_failed());
         tasks.spawn(shared.clone().settle(to_settle));
         if let Some(replication) = shared.settings.replication.clone() {
             tasks.spawn(shared.clone().serve_replicas(replication));

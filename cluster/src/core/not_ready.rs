@@ -25,6 +25,8 @@ pub(super) const NO_SEED_ANSWERS: &str = "no cluster found, and no seed answers;
 pub(super) const NO_PEER_ANSWERS: &str = "most voters have to be up and to reach each other, but none answers; start their machines, and open the gossip port (cluster.bind-port) for TCP and UDP";
 /// The not-ready reason of a node whose peers run, but have no link.
 pub(super) const NO_LINKS: &str = "other nodes run, but its links to them do not come up; open the UDP peer-port between all nodes, and check cluster.advertise-addr";
+pub(super) const HUNG_DISK: &str =
+    "its disk hangs; check the disks of the store and of the raft directory";
 /// The not-ready reason when there is a cluster but no leader.
 pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach each other; start them, or if they or their disks are gone for good, use corqtt cluster recover on a node that has its data";
 

@@ -415,7 +415,7 @@ fn sync(path: &Path) -> io::Result<()> {
 }
 
 /// Takes the file lock that a running node holds on its Raft log.
-fn lock(directory: &Path) -> io::Result<File> {
+pub(super) fn lock(directory: &Path) -> io::Result<File> {
     let file = File::options().write(true).open(directory.join(LOG))?;
     // redb respects a lock of the whole file, but locks only ranges itself
     let ranges = FileBackend::new(file.try_clone()?);

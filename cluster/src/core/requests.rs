@@ -46,11 +46,18 @@ pub(super) const TUNNEL: u8 = 44;
 pub(super) const ADMIN: u8 = 48;
 /// Asks whether a node leaves its cluster for good.
 pub(super) const IS_LEAVING: u8 = 49;
+/// Asks how many of the clients that were connected to a node wait for their sessions.
+pub(super) const WAITING: u8 = 50;
+/// Says that the sender's disk hangs, and asks whether its incarnation has ended.
+pub(super) const HUNG_DISK: u8 = 51;
 
 /// Answers [`HAND_OVER`] requests, whose contents the core does not know.
 pub(crate) trait HandOverService: Send + Sync {
     /// The encoded response to a peer's request. `None`: the request cannot be decoded.
     fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>>;
+
+    /// How many of the clients that were connected to `holder` wait at this node for their sessions.
+    fn clients_waiting_for(&self, holder: NodeId) -> usize;
 
     /// See [`super::Proposer::unadopted_for_room`].
     fn unadopted_for_room(&self) -> Vec<String>;

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::admin::Admin;
 use super::broken_links::BrokenLinks;
 use super::callers::Callers;
+use super::detector::Detector;
 use super::event::{CoreEvent, OnEvent};
 use super::hello::Hello;
 use super::metrics::{LinkTotals, Statistics};
@@ -65,6 +66,7 @@ pub(super) struct Shared {
     pub(super) hello: Mutex<Hello>,
     /// When each peer last showed a sign of life.
     pub(super) heard: Mutex<BTreeMap<NodeId, Instant>>,
+    pub(super) detector: Mutex<Detector>,
     pub(super) starts: Mutex<Starts>,
     pub(super) totals: LinkTotals,
     pub(super) broken_links: BrokenLinks,
@@ -255,25 +257,19 @@ impl Shared {
         }
     }
 
+    pub(super) fn is_in_gossip(&self, node: NodeId) -> bool {
+        let seen = lock(&self.seen);
+        seen.get(&node).is_some_and(|seen| seen.is_alive)
+    }
+
     /// Whether gossip shows the node alive, or the link to it is up.
     pub(super) fn is_heard(&self, node: NodeId) -> bool {
-        let is_alive = lock(&self.seen)
-            .get(&node)
-            .is_some_and(|seen| seen.is_alive);
-        is_alive || self.peers.link(node).is_some()
+        self.is_in_gossip(node) || self.peers.link(node).is_some()
     }
 
     /// How long the node has been silent on both its link and gossip, counted from `since` at the earliest.
     pub(super) fn silent_for(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
         if self.is_heard(node) {
-            return Duration::ZERO;
-        }
-        self.link_silence(node, since, now)
-    }
-
-    /// As [`Self::silent_for`], even if gossip shows the node alive.
-    pub(super) fn link_silence(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
-        if self.peers.link(node).is_some() {
             return Duration::ZERO;
         }
         let last = lock(&self.heard)

@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Lets a starting node ask its peers to leave its sessions alone for as long as its start makes progress.
 //!
-//! The node has no links yet, so each *notice* is the hello of a link that the peer then closes. A notice only delays an
-//! adoption and `holder-timeout`. The node still counts as dead, so no lease or will depends on it.
+//! A [notice](super::notice) of a start only delays an adoption and `holder-timeout`. The node still counts as dead, so no lease
+//! or will depends on it.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_port::locks::lock;
@@ -13,17 +11,15 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::local_node::{draw, member_of};
-use super::peer_cache::PeerCache;
+use super::local_node::draw;
+use super::notice::{Notice, Notifier};
 use super::settings::CoreSettings;
 use super::shared::Shared;
 use super::starts::StartNotices;
 use super::surroundings::{Real, Surroundings};
 use crate::entry::NodeId;
-use crate::raft::{RaftTiming, network};
+use crate::raft::RaftTiming;
 
-/// A notice begins with this byte, where a hello has its version.
-const NOTICE: u8 = 0x81;
 /// Notices follow each other after a tenth of `dead-node-timeout`, or after this time.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 
@@ -57,24 +53,12 @@ impl StartNotices {
         let period = PERIOD_MAX.min(settings.timeouts.dead_node / 10);
         // a start that ends or fails sooner needs no notice
         timeout(period, &mut stopped).await.err()?;
-        let peers =
-            Some(PeerCache::read(&settings.directory).links()).filter(|all| !all.is_empty())?;
-        let (node, _) = member_of(&settings.directory).ok()?;
-        let notice =
-            postcard::serialize_with_flavor(&(node, draw().ok()?.get()), vec![NOTICE]).ok()?;
-        let identity = settings.credentials.identity().ok()?.of_node(node.0.get());
-        let on_any_port = CoreSettings {
-            links: SocketAddr::new(settings.links.ip(), 0),
-            ..settings.clone()
-        };
-        let endpoint = Arc::new(surroundings.endpoint(&on_any_port, &identity).ok()?);
+        let notifier = Notifier::new(settings, surroundings).ok()??;
+        let notice = Notice::Starting(draw().ok()?.get());
         let mut dials = JoinSet::new();
         loop {
             if has_progressed() {
-                for &peer in &peers {
-                    let (endpoint, notice) = (endpoint.clone(), notice.clone());
-                    dials.spawn(async move { drop(endpoint.dial(peer, &notice).await) });
-                }
+                dials.spawn(notifier.clone().send(notice));
             }
             if timeout(period, &mut stopped).await.is_ok() {
                 // a peer would take a handshake that breaks off for a stranger's
@@ -86,19 +70,6 @@ impl StartNotices {
 }
 
 impl Shared {
-    /// Returns false unless `hello` is a notice.
-    pub(super) fn handle_notice(&self, hello: &[u8]) -> bool {
-        let notice = hello.strip_prefix(&[NOTICE]).map(network::read);
-        let Some(Ok((node, process))) = notice else {
-            return false;
-        };
-        if let Some(row) = self.raft.look(|tables| tables.node(node)) {
-            let dead_node = self.timeouts().dead_node;
-            lock(&self.starts).handle_notice(node, &row.name, process, dead_node);
-        }
-        true
-    }
-
     /// Whether a notice of the node has counted within the last `time`.
     pub(super) fn is_starting(&self, node: NodeId, time: Duration) -> bool {
         lock(&self.starts).is_starting(node, time)

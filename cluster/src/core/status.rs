@@ -11,8 +11,8 @@ use corqtt_port::locks::lock;
 
 use super::metrics::{CoreMetrics, PeerMetrics};
 use super::not_ready::{
-    AWAITS_PEERS, FOUNDING, NO_CLUSTER, NO_LINKS, NO_MAJORITY, NO_PEER_ANSWERS, NO_SEED_ANSWERS,
-    WRONG_SECRET,
+    AWAITS_PEERS, FOUNDING, HUNG_DISK, NO_CLUSTER, NO_LINKS, NO_MAJORITY, NO_PEER_ANSWERS,
+    NO_SEED_ANSWERS, WRONG_SECRET,
 };
 use super::settings::Bootstrap;
 use super::shared::Shared;
@@ -50,6 +50,7 @@ pub struct CoreStatus {
     pub applied: u64,
     /// The end of this node's lease (ns of `CLOCK_BOOTTIME`).
     pub lease_until_ns: Option<u64>,
+    pub has_hung_disk: bool,
 }
 
 impl MemberStatus {
@@ -130,7 +131,7 @@ impl Shared {
     }
 
     pub(super) fn status(&self) -> CoreStatus {
-        let leader = self.working_leader();
+        let (leader, has_hung_disk) = (self.working_leader(), self.has_hung_disk(self.me));
         let (voters, _) = self.raft.members();
         let (cluster, applied, rows) = self.raft.look(|tables| {
             let rows: Vec<NodeRow> = tables.nodes().collect();
@@ -160,10 +161,14 @@ impl Shared {
             members: members.collect(),
             applied,
             lease_until_ns: lock(&self.lease).until_ns(),
+            has_hung_disk,
         }
     }
 
     pub(super) fn not_ready_reason(&self) -> Option<&'static str> {
+        if self.has_hung_disk(self.me) {
+            return Some(HUNG_DISK);
+        }
         if self.working_leader().is_some() {
             return None;
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corqtt_port::departure::Departure;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -110,21 +110,30 @@ impl Shared {
                 sleep(VIEW_PERIOD).await;
             }
         };
+        let main: Arc<dyn MainRaft> = Arc::new(Links {
+            raft: self.raft.clone(),
+            peers: self.peers.clone(),
+            cpus: sched_getaffinity(Some(rustix::process::getpid())).ok(),
+        });
+        let directories = [&replication.store_directory, &self.settings.directory];
+        let serving = try_join(
+            self.show_tables(&main, &replication),
+            self.watch_disks(&*main, directories.map(Clone::clone)),
+        );
         tokio::select! {
+            biased;
             () = stopping => {}
-            Err(error) = self.show_tables(&replication) => {
+            Err(error) = serving => {
                 self.emit(CoreEvent::Out(format!("cannot start the thread that replicates the store: {error}")));
             }
         }
     }
 
-    async fn show_tables(&self, replication: &Replication) -> io::Result<()> {
-        let cpus = sched_getaffinity(Some(rustix::process::getpid())).ok();
-        let main: Arc<dyn MainRaft> = Arc::new(Links {
-            raft: self.raft.clone(),
-            peers: self.peers.clone(),
-            cpus,
-        });
+    async fn show_tables(
+        &self,
+        main: &Arc<dyn MainRaft>,
+        replication: &Replication,
+    ) -> io::Result<()> {
         self.await_tables(|tables| tables.node(self.me)).await;
         // the tables of a restarted node are older than those that it has acted on
         let index = self.await_confirmed_index().await;
@@ -146,7 +155,10 @@ impl Shared {
                     peer.silence = self.silent_for(node, began, Instant::now());
                     peer.is_starting = self.is_starting(node, view.dead_node);
                     peer.dead_for = dead.measure(node, peer.row.is_dead).unwrap_or_default();
-                    peer.unlinked_for = unlinked.measure(node, self.peers.link(node).is_none());
+                    // the copies on a hung disk are as far out of reach as those behind a broken link
+                    let is_away = self.peers.link(node).is_none()
+                        || peer.row.is_dead && self.has_hung_disk(node);
+                    peer.unlinked_for = unlinked.measure(node, is_away);
                 }
                 (view.is_stopping, view.is_leaving) = (self.is_stopping(), self.is_leaving());
                 if last.as_ref() != Some(&view) {
@@ -154,7 +166,7 @@ impl Shared {
                 }
                 if changed_at.elapsed() < REST_AFTER || shown_at.elapsed() >= REST_PERIOD {
                     shown_at = Instant::now();
-                    replication.update(&main, view)?;
+                    replication.update(main, view)?;
                 }
             }
             let is_at_rest = changed_at.elapsed() >= REST_AFTER;

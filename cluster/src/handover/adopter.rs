@@ -53,7 +53,7 @@ const BATCH_LONG_SESSIONS: usize = 64;
 /// Collected outbox pages are queued for their sessions after this many, because that is one commit.
 const UNSETTLED_PAGES_MAX: usize = 16;
 
-/// How long a batch waits to learn which clients wait at another node.
+/// How long a batch waits to learn which clients wait at another node, and for their aborted hand-overs.
 const WAITING_MAX: Duration = Duration::from_millis(500);
 
 impl HandOvers {
@@ -325,6 +325,7 @@ impl Adopter {
                     }
                 }
             }
+            self.await_aborts(&clients).await;
             let is_free =
                 |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
             let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
@@ -338,6 +339,19 @@ impl Adopter {
             adopted?;
         }
         Ok(is_complete)
+    }
+
+    /// Waits briefly until the hand-overs that these clients had begun before the death are cleared away. A client that is
+    /// skipped instead has to wait for all others.
+    async fn await_aborts(&self, clients: &[CompactString]) {
+        let (me, until) = (self.proposer.me(), Instant::now() + WAITING_MAX);
+        let is_busy = |client_id: &CompactString| {
+            lock(&self.node.taking).contains(client_id)
+                || (self.proposer).with_tables(|tables| tables.is_moving(client_id, me))
+        };
+        while Instant::now() < until && clients.iter().any(is_busy) {
+            sleep(MOMENT).await;
+        }
     }
 
     /// Whether the disk has room for each of these clients' queues.

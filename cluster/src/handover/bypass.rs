@@ -71,7 +71,7 @@ impl HandOvers {
         }
     }
 
-    pub(super) fn silent_for(&self, node: NodeId) -> Duration {
+    pub(crate) fn silent_for(&self, node: NodeId) -> Duration {
         let link = self.proposer.peers().link(node);
         let received = link.map(|link| link.metrics().received_bytes);
         let mut heard = lock(&self.bypass.heard);

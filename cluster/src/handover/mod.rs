@@ -31,6 +31,7 @@ mod room;
 mod spools;
 mod stop;
 mod take;
+mod waits;
 mod wills;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,6 +110,7 @@ pub struct HandOvers {
     /// A hand-over that no client waits for needs one of these too, which leaves permits for the others.
     background_permits: Semaphore,
     pages: pages::Pages,
+    waits: waits::Waits,
     /// Sessions that are being moved away from this node, by the hand-over's first index and the client id.
     giving: Mutex<BTreeMap<(u64, CompactString), give::Giving>>,
     horizon: horizon::Horizon,
@@ -259,6 +261,10 @@ impl HandOverService for HandOvers {
         })
     }
 
+    fn clients_waiting_for(&self, holder: NodeId) -> usize {
+        self.waits.clients_of(holder)
+    }
+
     fn unadopted_for_room(&self) -> Vec<String> {
         self.adoptions_without_room()
     }
@@ -281,6 +287,7 @@ impl HandOvers {
             permits: Arc::new(Semaphore::new(AT_ONCE)),
             background_permits: Semaphore::new(AT_ONCE - AT_ONCE / 8),
             pages: pages::Pages::default(),
+            waits: waits::Waits::default(),
             giving: Mutex::default(),
             horizon: horizon::Horizon::default(),
             bypass: bypass::Bypass::default(),

@@ -20,7 +20,7 @@ use crate::machine::{Machine, Move};
 /// connect first. Otherwise a session could move back and forth for ever.
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
 /// How often a claim looks whether the holder of its session is still away. All clients of a node may be waiting.
-const HOLDER_POLL: Duration = Duration::from_millis(200);
+const HOLDER_POLL: Duration = Duration::from_millis(100);
 /// The pause before a claim is repeated after a failed hand-over. Each attempt adds three entries to the log.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -33,13 +33,21 @@ impl HandOvers {
         self.pages.note_waiting(client_id);
         let connection = || self.proposer.client(client_id).0?.connected;
         let (term, earlier) = (self.proposer.term(), connection());
-        let holder = self
-            .proposer
-            .with_tables(|tables| tables.holder_of(client_id));
+        let (holder, connected_holder) = self.proposer.with_tables(|tables| {
+            let row = tables.client(client_id);
+            let connected = row.and_then(|row| row.connected_holder(client_id));
+            (tables.holder_of(client_id), connected)
+        });
+        let _wait = connected_holder.map(|holder| self.waits.begin(holder, client_id));
         let bringing = async {
             self.void_long_move(client_id).await;
             let taken = self.take(client_id).await;
-            if taken != Err(HandOverError::Unreachable) || !self.awaits_holder(client_id) {
+            // the holder's death ends a hand-over that has begun
+            let is_holder_gone = matches!(
+                taken,
+                Err(HandOverError::Unreachable | HandOverError::Ended)
+            );
+            if !is_holder_gone || !self.awaits_holder(client_id) {
                 return taken;
             }
             while self.awaits_holder(client_id) {

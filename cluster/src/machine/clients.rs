@@ -91,6 +91,13 @@ impl Machine {
         .count()
     }
 
+    /// Counts the clients with persistent sessions that are connected to `node`. Scans all clients.
+    pub(crate) fn persistent_clients_at(&self, node: NodeId) -> usize {
+        let rows = self.state.clients.iter();
+        rows.filter(|(id, row)| row.connected_holder(id) == Some(node))
+            .count()
+    }
+
     /// The owner of a client id, if it has one.
     #[must_use]
     pub fn client(&self, client_id: &str) -> Option<&ClientRow> {
@@ -457,6 +464,13 @@ impl ClientRow {
             Kind::Clean => None,
             Kind::Kept { holder, .. } => Some(holder),
         }
+    }
+
+    /// The holder of a client's persistent session, if the client is connected. `None` for the broker's own sessions.
+    pub(crate) fn connected_holder(&self, client_id: &str) -> Option<NodeId> {
+        let is_client = || handover::SessionKind::of(client_id).is_client();
+        self.holder()
+            .filter(|_| self.connected.is_some() && is_client())
     }
 
     /// The nodes that have the client's connection or its session.

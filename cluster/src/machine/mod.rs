@@ -208,6 +208,11 @@ impl Machine {
                 is_wound_up: is_finalised,
             } => self.adopted(node, died_at, is_finalised),
             Entry::NodeDead { node, boot } => return Ok(self.node_dead(node, boot)),
+            Entry::NodeFailed {
+                node,
+                boot,
+                adopter,
+            } => return self.node_failed(index, node, boot, adopter),
             Entry::NodeRemoved { node, boot } => self.node_removed(node, boot),
             Entry::Ban {
                 client_id,
@@ -233,6 +238,26 @@ impl Machine {
             self.end_incarnation(node);
         }
         Answer::Done
+    }
+
+    fn node_failed(
+        &mut self,
+        index: u64,
+        node: NodeId,
+        incarnation: Incarnation,
+        adopter: NodeId,
+    ) -> Result<Answer, Refusal> {
+        // a late repeat must not take the store from a later incarnation
+        if !self.is_running(node, incarnation) {
+            return Ok(Answer::Done);
+        }
+        self.node_dead(node, incarnation);
+        let (mut placement, version) = self.placement(node);
+        let Some(id) = placement.voter_on(adopter) else {
+            return Ok(Answer::Done);
+        };
+        placement.name(id);
+        self.execute(index, placement.entry(node, version))
     }
 
     fn node_removed(

@@ -113,6 +113,13 @@ impl Placement {
         self.replicas.get(&id).is_some_and(Replica::votes)
     }
 
+    /// The replica on this node, if every majority counts it.
+    pub(super) fn voter_on(&self, node: NodeId) -> Option<ReplicaId> {
+        let mut replicas = self.replicas.iter();
+        let found = replicas.find(|(_, copy)| copy.node == node && copy.role == Role::Voter);
+        found.map(|(id, _)| *id)
+    }
+
     pub(crate) fn set(&mut self, id: ReplicaId, node: NodeId, role: Role) {
         self.replicas.insert(id, Replica { node, role });
     }
@@ -263,6 +270,33 @@ impl Machine {
         placement.can_take_over(owner, is_there)
             || replicas
                 .any(|(id, copy)| is_there(copy.node) && placement.may_lead_alone(*id, is_member))
+    }
+
+    /// A node that could adopt the store of the running `owner` at once, if the live members that are fit can do without the
+    /// owner in every store.
+    pub(crate) fn early_adopter(
+        &self,
+        owner: NodeId,
+        is_fit: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let rows = self.nodes().filter(|row| row.is_live && row.node != owner);
+        let fit = Vec::from_iter(rows.map(|row| row.node).filter(|node| is_fit(*node)));
+        let needs_owner = |store: &NodeId| {
+            let (placement, _) = self.placement(*store);
+            let mut replicas = placement.replicas.values();
+            replicas.any(|copy| copy.node == owner && copy.is_counted())
+                && !self.is_finalised(*store)
+                && !placement.is_covered(|_, node| fit.contains(&node))
+        };
+        if self.state.nodes.keys().any(needs_owner) {
+            return None;
+        }
+        let (placement, _) = self.placement(owner);
+        let voters = fit
+            .iter()
+            .copied()
+            .filter(|node| placement.voter_on(*node).is_some());
+        voters.min_by_key(|node| self.placement(*node).0.is_leaving)
     }
 
     /// Whether a dead member's removal would give up what its adoption can still save.

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 mod batches;
+mod failures;
 mod hand_overs;
 mod invariants;
 mod ledger;

@@ -57,6 +57,7 @@ impl Member {
                 self.lease.extend(until_ns);
                 self.may_open();
             }
+            CoreEvent::DeclaredDead(incarnation) => self.handle_death(incarnation),
             CoreEvent::Committed(ticket) => {
                 let connections = lock(&self.wills).handle_committed(ticket);
                 for (shard, connection) in connections {
@@ -200,6 +201,7 @@ impl Member {
         if clients.incarnation() == Some(incarnation) {
             if !self.is_stopping.load(Ordering::Relaxed) {
                 log::error!("the cluster declared this node dead; its clients must reconnect");
+                debug_assert!(!self.lease.is_current(), "a dead node holds no lease");
             }
             // other nodes no longer wait for a dead node to apply their routes, so its lease is worthless
             self.lease.revoke();

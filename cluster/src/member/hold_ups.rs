@@ -55,10 +55,9 @@ impl Member {
             return Some(date_ms);
         }
         let proposer = self.proposer();
-        let silence = match node == proposer.me() {
-            true => Duration::ZERO,
-            false => proposer.silent_for(node, self.started),
-        };
+        // gossip still shows a node that was declared dead early
+        let hand_overs = self.hand_overs.get().filter(|_| node != proposer.me());
+        let silence = hand_overs.map_or(Duration::ZERO, |hand_overs| hand_overs.silent_for(node));
         let heard_ms = wall_ms().saturating_sub(millis(silence));
         let due_ms = match will.delay_secs {
             0 => {

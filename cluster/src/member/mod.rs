@@ -30,7 +30,6 @@ use corqtt_port::locks::lock;
 use corqtt_port::orphan::OrphanedStores;
 use corqtt_port::replica::ReplicaState;
 use corqtt_topics::ShardId;
-use tokio::time::Instant;
 
 use crate::carrier::Carrier;
 use crate::core::{CoreEvent, OwnRows, Proposer};
@@ -120,7 +119,6 @@ pub struct Member {
     exclusion: OnceLock<String>,
     /// This node is announcing the end of its own incarnation, so being declared dead is no error.
     is_stopping: AtomicBool,
-    started: Instant,
 }
 
 impl Member {
@@ -171,7 +169,6 @@ impl Member {
             ready: Mutex::new(Some(settings.ready)),
             exclusion: OnceLock::new(),
             is_stopping: AtomicBool::default(),
-            started: Instant::now(),
         })
     }
 

@@ -256,12 +256,9 @@ impl RaftNode {
             .ok_or(RaftFailure::NoLeader)
     }
 
-    /// As [`Self::confirmed_index`], but on the leader too in a confirmation that the members share.
-    pub(crate) async fn shared_index(&self, limit: Duration) -> Result<u64, RaftFailure> {
-        if self.leader() != Some(self.me) {
-            return self.confirmed_index(limit).await;
-        }
-        within(limit, self.confirmations.confirm(&*self.consensus)).await
+    /// On the leader: as [`Self::confirmed_index`], in a confirmation that the members' requests share.
+    pub(crate) async fn confirm_together(&self) -> Result<u64, RaftFailure> {
+        self.confirmations.confirm(&*self.consensus).await
     }
 
     /// On the leader: adds a node as a learner, which then catches up.
@@ -305,10 +302,7 @@ impl RaftNode {
                 let Proposal(entry) = network::read(rest)?;
                 Some(wire::written(&self.write(entry).await))
             }
-            CONFIRM => {
-                let index = self.confirmations.confirm(&*self.consensus).await;
-                Some(wire::written(&index))
-            }
+            CONFIRM => Some(wire::written(&self.confirm_together().await)),
             _ => self.consensus.answer(kind, rest).await?,
         })
     }

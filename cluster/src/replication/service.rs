@@ -2,6 +2,7 @@
 //! The handle through which the rest of the node uses its replicas.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub struct Replication {
     stores: Arc<dyn LocalStores>,
     /// `cluster.replicas`, if it is set.
     pub(crate) replicas: Option<u8>,
+    /// The directory of the node's own store, which holds that of the replicas.
+    pub(crate) store_directory: PathBuf,
     damaged_copies: Arc<AtomicUsize>,
     /// Whether this process has started without its store, because that is damaged.
     pub(crate) is_own_damaged: bool,
@@ -62,6 +65,11 @@ impl Replication {
         Arc::new(Self {
             stores,
             replicas: settings.replicas,
+            store_directory: settings
+                .directory
+                .parent()
+                .map(Into::into)
+                .unwrap_or_default(),
             damaged_copies: Arc::new(usize::from(settings.last_resort.is_some()).into()),
             is_own_damaged: settings.last_resort.is_some(),
             settings: Mutex::new(Some(settings)),

@@ -360,10 +360,10 @@ impl Task {
         let replica = &self.replica;
         let probe =
             |(&id, _)| async move { (id, replica.ask(id, Request::Probe, Vec::new()).await) };
-        let others = placement
-            .replicas
-            .iter()
-            .filter(|(id, copy)| copy.votes() && **id != replica.id());
+        // the primary follows nobody, and its node may hang
+        let others = placement.replicas.iter().filter(|(id, copy)| {
+            copy.votes() && **id != replica.id() && !placement.is_primary(replica.owner, **id)
+        });
         let mut probes: FuturesUnordered<_> = others.map(probe).collect();
         let mut behind = BTreeSet::from([replica.id()]);
         // a primary hears them all: if its disk has lost entries, its start has written others under the same ids

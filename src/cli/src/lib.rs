@@ -4,6 +4,7 @@
 mod api_client;
 pub mod backup;
 pub mod check;
+pub mod crash;
 pub mod ctl;
 pub mod health;
 mod hints;

@@ -7,7 +7,6 @@ use anyhow::Context;
 use corqtt_cluster::{CopyState, MemberRowCounts, Recovery, StoreCopy, Timeouts};
 use corqtt_port::tenants::is_record;
 use corqtt_settings::Settings;
-use corqtt_settings::command_line::ClusterCommand;
 use corqtt_store::import::{Recovered, Survivor};
 
 use super::backup::wall_time;
@@ -19,12 +18,15 @@ pub const HELP: &str = "\
 corqtt cluster, for a node that is stopped
 
 usage: corqtt cluster recover [--confirm] [--flag=value]...
+       corqtt cluster announce-crash [--flag=value]...
 
   recover
         when half of the voters or more never come back: say what is given up if this node goes on as a new cluster
         of one, change nothing, and exit with 1
   recover --confirm
         do it; on one node only, and with all other nodes stopped
+  announce-crash
+        tell the other nodes that this one has ended, so that they serve its clients sooner; the systemd unit runs it
 
 Run it as the broker's user, in its directory and with its flags. corqtt --help describes them.
 ";
@@ -33,12 +35,7 @@ Run it as the broker's user, in its directory and with its flags. corqtt --help 
 ///
 /// # Errors
 /// When the recovery did not finish, which includes a run without `--confirm`.
-pub fn run(
-    command: ClusterCommand,
-    settings: &Settings,
-    out: &mut impl Write,
-) -> anyhow::Result<()> {
-    let ClusterCommand::Recover { is_confirmed } = command;
+pub fn run(is_confirmed: bool, settings: &Settings, out: &mut impl Write) -> anyhow::Result<()> {
     let of_cluster = settings.cluster.as_ref();
     let of_cluster =
         of_cluster.context("these are not the settings of a cluster; give the node's own flags")?;

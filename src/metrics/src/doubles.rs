@@ -82,6 +82,7 @@ pub fn status_of(names: &[&str]) -> CoreStatus {
         leader: None,
         members: members.collect(),
         applied: 0,
+        has_hung_disk: false,
         lease_until_ns: None,
     }
 }

@@ -97,17 +97,21 @@ fn store_command(words: &[String]) -> Result<(Option<StoreCommand>, &[String]), 
     Ok((Some(command), behind))
 }
 
-/// Removes a leading `cluster recover`, and its `--confirm`, from `words`.
+/// Removes a leading `cluster` with its subcommand, and the `--confirm` of `recover`, from `words`.
 fn take_cluster_command(words: &mut Vec<String>) -> Result<Option<ClusterCommand>, UsageError> {
     if words.first().is_none_or(|word| word != "cluster") {
         return Ok(None);
     }
     let taken = match words.get(1).map(String::as_str) {
+        Some("announce-crash") => {
+            words.drain(..2);
+            return Ok(Some(ClusterCommand::AnnounceCrash));
+        }
         Some("recover") => 2,
         Some(word) if is_help(word) => 1,
         _ => {
             return Err(UsageError(
-                "corqtt cluster takes recover, and then flags".into(),
+                "corqtt cluster takes recover or announce-crash, and then flags".into(),
             ));
         }
     };

@@ -51,4 +51,6 @@ pub enum ClusterCommand {
         /// `--confirm` was given. Without it, the command only reports what would be lost.
         is_confirmed: bool,
     },
+    /// Tells the peers that the node's process has ended.
+    AnnounceCrash,
 }

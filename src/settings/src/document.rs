@@ -24,7 +24,8 @@ pub fn help() -> String {
          \x20      corqtt restore FILE [--flag=value]... (a new broker, or the first node of a new cluster)\n\
          \x20      corqtt import mosquitto FILE --out=DIR (settings from a mosquitto.conf)\n\
          \x20      corqtt store check|dump|load FILE|compact [--flag=value]... (a store that no broker uses)\n\
-         \x20      corqtt cluster recover [--confirm] [--flag=value]... (a stopped node whose majority is lost)\n\n\
+         \x20      corqtt cluster recover [--confirm] [--flag=value]... (a stopped node whose majority is lost)\n\
+         \x20      corqtt cluster announce-crash [--flag=value]... (for the supervisor of a node that has failed)\n\n\
          Each setting has an environment variable (--storage-way is CORQTT_STORAGE_WAY). Flags override the environment,\n\
          which overrides the file that --conf names, which overrides the defaults. --help=yaml describes the file.\n\n",
     );

@@ -383,7 +383,7 @@ pub(super) const ROWS: &[Row] = &[
          at a stop it takes at most half of drain-timeout; set it equally on every node")
         .flag("drain-delay"),
     key("cluster.dead-node-timeout", seconds(1, YEAR), Is("10s"),
-        "time after which a silent node is declared dead; at least three leases; the founder's value applies to the whole cluster"),
+        "time after which a silent node is declared dead, unless its clients go elsewhere sooner; at least three leases; the founder's value applies to the whole cluster"),
     key("cluster.node-forget-timeout", Kind::DurationOrNever { unit: Unit::Seconds }, Is("never"),
         "time after which a dead node is removed from the cluster; the leader's value applies, so set it equally on every node"),
     key("cluster.lease", Kind::Duration { unit: Unit::Seconds, min: 1, max: 60 }, Is("2s"),

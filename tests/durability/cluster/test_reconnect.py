@@ -25,6 +25,11 @@ def asking(node, name, version=V5, **settings):
     return wire
 
 
+def await_offline(node):
+    """A client that the tables show connected to a silent node would hasten that node's adoption."""
+    await_fact(lambda: get(node, "/api/v1/cluster/stat/online") == (200, 0), "no client is connected")
+
+
 def with_will(name, delay=0):
     will = will_of(V5, f"state/{name}", b"offline", properties(will_delay=delay))
     return {"will": will, "will_qos": 1, "will_retain": True}
@@ -75,6 +80,7 @@ def test_no_waiting_client_is_refused_at_the_moment_of_its_adoption(own_cluster)
     names = [f"kept{number}" for number in range(75)]
     for name in names:
         opened(crashing, V5, name, **persistent(V5))[0].close()
+    await_offline(leader)
     mark = other.log_mark()
     crashing.kill()
     other.await_line("link to a peer is down", since=mark)
@@ -115,6 +121,7 @@ def test_the_wait_ends_without_a_connack_at_four_times_connect_timeout(own_clust
     cluster = own_cluster(mqtt={"limits": {"connect-timeout": "2s"}}, cluster={"dead-node-timeout": "30s"})
     _, other, crashing = leader_first(cluster)
     opened(crashing, V5, "kept", **persistent(V5))[0].close()
+    await_offline(other)
     crashing.kill()
     began = time.monotonic()
     with contextlib.closing(asking(other, "kept", **persistent(V5))) as wire:

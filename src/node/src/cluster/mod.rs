@@ -123,16 +123,12 @@ impl Starting {
     /// # Errors
     /// When the secret or a certificate cannot be used, or there is no thread.
     pub fn begin(settings: &ClusterSettings, name: &str, directory: &Path) -> anyhow::Result<Self> {
-        let files = Files {
-            secret: settings.secret_file.clone(),
-            tls: settings.tls.clone(),
-        };
-        let core = core_settings(settings, name, directory, credentials(&files)?)?;
+        let core = offline_settings(settings, name, directory)?;
         let mut activity = Activity::new();
         let notices = StartNotices::begin(core.clone(), move || activity.has_worked())
             .context("cannot start the thread that tells the peers of this start")?;
         Ok(Self {
-            files,
+            files: Files::of(settings),
             core,
             notices,
         })
@@ -144,6 +140,15 @@ impl Starting {
 struct Files {
     secret: Option<PathBuf>,
     tls: Option<LinkTlsSettings>,
+}
+
+impl Files {
+    fn of(settings: &ClusterSettings) -> Self {
+        Self {
+            secret: settings.secret_file.clone(),
+            tls: settings.tls.clone(),
+        }
+    }
 }
 
 type Owner = Arc<dyn Fn(&str) -> usize + Send + Sync>;
@@ -473,6 +478,23 @@ fn credentials(files: &Files) -> anyhow::Result<Credentials> {
         secrets,
         certificates: certificates.context("cluster.tls")?,
     })
+}
+
+/// What a process needs to send notices for this node, before or without its cluster thread.
+///
+/// # Errors
+/// When the secret or a certificate cannot be used.
+pub fn offline_settings(
+    settings: &ClusterSettings,
+    name: &str,
+    directory: &Path,
+) -> anyhow::Result<CoreSettings> {
+    core_settings(
+        settings,
+        name,
+        directory,
+        credentials(&Files::of(settings))?,
+    )
 }
 
 pub fn core_settings(

@@ -7,10 +7,11 @@ use std::fmt;
 use std::ops::AddAssign;
 
 /// The paths that faults lead to. `tests/tidy/main.rs` holds this list and the next to the marks in the code.
-pub(super) const RARE: [&str; 33] = [
+pub(super) const RARE: [&str; 36] = [
     "a commit finds its entry replaced",
     "a commit that is in the log is applied late",
     "a commit waits again for its majority",
+    "a failed node is refused a lease",
     "a follower lags too far",
     "a follower without room refuses",
     "a follower's write finds the disk full",
@@ -18,8 +19,10 @@ pub(super) const RARE: [&str; 33] = [
     "a log is purged",
     "a named replica finds a longer log",
     "a node gives up a replica that has failed",
+    "a node is declared dead for its waiting clients",
     "a node starts with a stale or missing store",
     "a node takes its store back",
+    "a node with a hung disk is declared dead",
     "a replica refuses a leader that is not named",
     "a replica stands for election",
     "a replica would need a second snapshot",
