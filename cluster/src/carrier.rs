@@ -3,6 +3,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corqtt_port::outbox::Backlog;
 use corqtt_quic::{CumulativeAck, Opening, Stream};
@@ -27,8 +28,9 @@ pub trait Carrier: Send + Sync + 'static {
     /// `dead-node-timeout`.
     fn retain(&self, is_there: &dyn Fn(NodeId) -> bool);
 
-    /// Called every half second while the link to a peer is up, to detect a stall.
-    fn watch(&self, peer: NodeId, now: Instant);
+    /// Called at each tick while the link to a peer is up, to detect a stall, and the streams that lag because they have not
+    /// advanced for `patience`. Returns whether any stream waits for an ack.
+    fn watch(&self, peer: NodeId, now: Instant, patience: Duration) -> bool;
 
     /// Whether a linked peer may have missed a retained message since this last returned true.
     fn has_missed(&self, peer: NodeId) -> bool;

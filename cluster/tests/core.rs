@@ -157,7 +157,9 @@ impl Carrier for Post {
 
     fn retain(&self, _: &dyn Fn(NodeId) -> bool) {}
 
-    fn watch(&self, _: NodeId, _: tokio::time::Instant) {}
+    fn watch(&self, _: NodeId, _: tokio::time::Instant, _: Duration) -> bool {
+        false
+    }
 
     fn has_missed(&self, _: NodeId) -> bool {
         false

@@ -80,6 +80,8 @@ impl Shards for Ends {
     }
 
     fn unlinked(&self, _: ShardId, _: ShardId) {}
+
+    fn lagging(&self, _: ShardId, _: ShardId, _: bool) {}
 }
 
 struct Node {

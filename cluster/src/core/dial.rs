@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_port::locks::lock;
+use corqtt_port::outbox::LAG_MIN;
 use corqtt_quic::{CumulativeAck, Link, LinkError, SILENCE_MAX};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
@@ -16,9 +17,11 @@ use super::comparison;
 use super::dialler::Dialler;
 use super::hello::{Hello, level_of};
 use super::relay::{self, Hold};
+use super::requests::IS_RUNNING;
 use super::shared::Shared;
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
+use crate::raft::AskError;
 use crate::tick::{TICK, next_tick};
 
 /// The first pause before an unreachable peer is dialled again. The pause doubles up to `REDIAL_MAX`.
@@ -32,7 +35,10 @@ const DIAL_RESTART_AFTER: Duration = Duration::from_millis(500);
 const COMPARE_SOON: Duration = Duration::from_millis(250);
 const COMPARED_SOON: u32 = 20;
 const COMPARE_PERIOD: Duration = Duration::from_secs(30);
-const WATCH_PERIOD: Duration = TICK.saturating_mul(2);
+/// How often the pause between two comparisons looks for a missed retained message.
+const MISSED_PERIOD: Duration = TICK.saturating_mul(2);
+/// A distant peer's stream lags only after this many `raft-timeout`s, since its commit and its ack take several round trips.
+const TIMEOUTS_TO_LAG: u32 = 4;
 
 /// The links that this node dials.
 pub(crate) struct Dialling {
@@ -195,20 +201,39 @@ async fn exchange(dialler: &Dialler, peer: NodeId, link: &Link) -> std::convert:
         dialler.shared.await_stream_gate(peer, true).await;
         // dropping this set at the end of the link aborts the stream tasks
         let mut carrying = spawn_streams(&dialler.carrier, dialler.shared.me, peer, link);
-        let watch_stalls = async {
-            loop {
-                next_tick(WATCH_PERIOD).await;
-                dialler.carrier.watch(peer, Instant::now());
-            }
-        };
         tokio::select! {
             biased;
             never = compare(dialler, peer) => match never {},
-            () = watch_stalls => {}
+            never = watch(dialler, peer, link) => match never {},
             () = dialler.shared.await_stream_gate(peer, false) => {}
         }
         carrying.shutdown().await;
         dialler.carrier.lost(peer);
+    }
+}
+
+/// Watches the streams of a link. While one waits, the peer is pinged at each tick, because a peer that holds its acks back for a
+/// commit is otherwise as quiet as a dead one.
+async fn watch(dialler: &Dialler, peer: NodeId, link: &Link) -> std::convert::Infallible {
+    let shared = &dialler.shared;
+    let limit = shared.raft.timing.timeout();
+    let mut is_silent = false;
+    loop {
+        let patience = match is_silent {
+            true => Duration::ZERO,
+            false => LAG_MIN.max(TIMEOUTS_TO_LAG * limit),
+        };
+        is_silent = false;
+        if dialler.carrier.watch(peer, Instant::now(), patience) {
+            let received = link.metrics().received_bytes;
+            let answer: Result<bool, _> = shared.peers.ask(peer, IS_RUNNING, &(), limit).await;
+            if matches!(answer, Err(AskError::Silent(_))) {
+                // a busy peer may be late with its answer, but it sends something
+                is_silent = link.metrics().received_bytes == received;
+                continue;
+            }
+        }
+        next_tick(TICK).await;
     }
 }
 
@@ -293,7 +318,7 @@ async fn compare(dialler: &Dialler, peer: NodeId) -> std::convert::Infallible {
             pause = (pause * 2).min(COMPARE_PERIOD);
         }
         soon = soon.saturating_sub(1);
-        while timeout_at(due_at, next_tick(WATCH_PERIOD)).await.is_ok() {
+        while timeout_at(due_at, next_tick(MISSED_PERIOD)).await.is_ok() {
             if dialler.carrier.has_missed(peer) {
                 pause = COMPARE_SOON;
                 break;

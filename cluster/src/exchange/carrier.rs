@@ -3,6 +3,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corqtt_port::routes::CumulativeAck;
 use corqtt_quic::{Opening, Stream};
@@ -11,7 +12,8 @@ use corqtt_wire::{StreamHeader, decode_words, encode_words};
 use tokio::time::Instant;
 
 use super::groups::LinkState;
-use super::state::Exchange;
+use super::progress::{Progress, Sample};
+use super::state::{Exchange, State};
 use crate::carrier::{Carrier, StreamMetrics};
 use crate::entry::NodeId;
 
@@ -98,30 +100,40 @@ impl Carrier for ExchangeCarrier {
         }
     }
 
-    fn watch(&self, peer: NodeId, now: Instant) {
+    fn watch(&self, peer: NodeId, now: Instant, patience: Duration) -> bool {
         let exchange = &self.0;
         let mut state = exchange.state();
         let Some(slot) = state.slots.get(&peer).copied() else {
-            return;
+            return false;
         };
-        let (mut durable, mut waits) = (0, false);
-        let node = state.nodes[usize::from(slot)].as_ref();
-        for stream in node.iter().flat_map(|node| &node.streams) {
+        let State {
+            nodes, progress, ..
+        } = &mut *state;
+        let streams = nodes[usize::from(slot)]
+            .iter()
+            .flat_map(|node| &node.streams);
+        let samples = streams.map(|stream| {
             let outgoing = stream.outgoing();
-            durable += outgoing.progress();
-            waits |= outgoing.bytes() > 0;
-        }
-        let progress = state.progress.entry(peer).or_insert((durable, now));
-        if !waits || progress.0 != durable {
-            *progress = (durable, now);
-        }
-        let stalls = now.saturating_duration_since(progress.1) >= exchange.link_stall;
-        drop(state);
+            Sample {
+                position: outgoing.progress(),
+                waits: outgoing.bytes() > 0,
+            }
+        });
+        let progress = progress
+            .entry(peer)
+            .or_insert_with(|| Progress::new(exchange.shards, now));
+        let waits = progress.handle_samples(samples, now);
         let stream_id = exchange.stream_id(slot);
+        while let Some((shard, is_lagging)) = progress.poll_lag(now, patience) {
+            exchange.to.lagging(shard, stream_id, is_lagging);
+        }
+        let stalls = progress.stalled_for(now) >= exchange.link_stall;
+        drop(state);
         if stalls {
             exchange.replica.missed(stream_id);
         }
         exchange.set_linked(stream_id, !stalls);
+        waits
     }
 
     fn has_missed(&self, peer: NodeId) -> bool {

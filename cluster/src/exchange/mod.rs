@@ -18,6 +18,7 @@ mod intake;
 mod late_wills;
 mod merge;
 mod peer_syncs;
+mod progress;
 mod reroute;
 mod routes;
 mod shards;

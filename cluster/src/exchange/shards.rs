@@ -15,4 +15,6 @@ pub trait Shards: Send + Sync + 'static {
     fn difference(&self, shard: ShardId, difference: Difference);
     /// Tells a shard that the peer of a stream has lost its link or has stalled.
     fn unlinked(&self, shard: ShardId, stream_id: ShardId);
+    /// Tells a shard whether the peer of a stream lags.
+    fn lagging(&self, shard: ShardId, stream_id: ShardId, is_lagging: bool);
 }

@@ -16,13 +16,13 @@ use corqtt_port::routes::CumulativeAck;
 use corqtt_quic::Stream;
 use corqtt_topics::{Parts, ShardId};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::groups::{GroupRoutes, LinkState};
 use super::held_acks::HeldAcks;
 use super::intake::Intake;
 use super::merge::Merge;
 use super::peer_syncs::PeerSyncs;
+use super::progress::Progress;
 use super::shards::Shards;
 use super::source::Source;
 use crate::core::Proposer;
@@ -112,8 +112,8 @@ pub(super) struct State {
     pub(super) lacking: BTreeMap<NodeId, Weak<Parts>>,
     /// The peers that have been sent the tombstones (deletions of retained messages) on their current link.
     pub(super) sent_tombstones: BTreeSet<NodeId>,
-    /// For each peer: a number that changes whenever its streams advance, and when they last advanced or were empty.
-    pub(super) progress: BTreeMap<NodeId, (u64, Instant)>,
+    /// For each peer whose link is up.
+    pub(super) progress: BTreeMap<NodeId, Progress>,
 }
 
 impl State {

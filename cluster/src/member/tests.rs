@@ -19,6 +19,7 @@ impl Shards for Mailbox {
     fn mark(&self, _: ShardId, _: CumulativeAck) {}
     fn difference(&self, _: ShardId, _: Difference) {}
     fn unlinked(&self, _: ShardId, _: ShardId) {}
+    fn lagging(&self, _: ShardId, _: ShardId, _: bool) {}
 }
 
 impl Mailboxes for Mailbox {

@@ -3,12 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use corqtt_codec::{Message, MessageId};
 use corqtt_topics::{ShardId, Stamp};
 
 use crate::locks::lock;
 use crate::routes::{Batch, Item, Label, Publish, Serial};
+
+/// A peer that answers requests *lags* only when a stream to it has not advanced for at least this long.
+pub const LAG_MIN: Duration = Duration::from_millis(1100);
 
 /// A message in the outbox for a peer.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,7 +81,7 @@ pub fn page() -> impl FnMut(&OutboxEntry) -> bool {
     }
 }
 
-/// The size of the outbox for a peer that is down or stalled, or whose store is full.
+/// The size of the outbox for a peer that is down, lags or has stalled, or whose store is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
     pub messages: u64,

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!  post ─► in memory ─► stream ─► the peer's durable ack ────► removed; its publisher is acknowledged
-//!              └─ peer down, or `link-stall` ─► spilled to the store ─► its publisher is acknowledged
+//!              └─ peer down or lagging, or `link-stall` ─► spilled to the store ─► its publisher is acknowledged
 //! ```
 //!
 //! * A peer's entries are sent in the order in which they were posted, so the *serials* that this shard assigns ascend.
@@ -13,24 +13,24 @@
 //!   only after that commit, or the peer could get it under two serials.
 //! * If the store pages, an outbox is a stored queue. Spilled entries beyond a window leave memory, and form its [`Gap`].
 
+mod spill;
 mod stored;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corqtt_codec::{MessageId, QoS, namespace};
+use corqtt_codec::{MessageId, QoS};
 use corqtt_port::outbox::{Backlog, OutboxEntry, page};
 use corqtt_port::paging::{Page, QueueName, QueueOp, Read, StoredRange};
 use corqtt_port::replica::ReplicaState;
-use corqtt_port::routes::{CumulativeAck, Serial, TRANSFER};
+use corqtt_port::routes::{CumulativeAck, Serial};
 use corqtt_port::store::{Op, Token};
 use corqtt_session::{Counted, DropReason, Drops, SHARED_PAYLOAD_BYTES_MIN};
-use corqtt_topics::ShardId;
+use corqtt_topics::{ShardId, StreamSet};
 
 use crate::cluster::outbox_gap::Gap;
 use crate::config::Limits;
 use crate::persist::pager::Reader;
 use crate::persist::persistence::Persistence;
-use crate::route::outbound_streams::OutboundStreams;
 use crate::route::stream::Stream;
 use crate::waiter::Waiter;
 
@@ -38,14 +38,13 @@ use crate::waiter::Waiter;
 /// stream to other messages.
 const WINDOW_ENTRIES: usize = 16 * 1024;
 const WINDOW_BYTES: u64 = 8 << 20;
+/// For a lagging peer, 1/`LAGGING_PART` of `outbox-bytes` bounds the window, because `drop-oldest` cannot take back what is sent.
+/// Publishers are held from there on too, because backpressure lets some of them exceed a limit.
+pub(crate) const LAGGING_PART: u64 = 4;
 /// The limit per outbox and call of `advance` on each of: entries sent, entries written to the store, and entries dropped.
 const STEP_ENTRIES: usize = 1024;
 /// An entry's memory beside its topic, properties and payload (bytes).
 const ENTRY_BYTES: usize = 320;
-/// While so many copies of broadcasts wait for the own store, the peers are likely to be as busy. Their acks are cumulative, so
-/// an entry then waits only [`BROADCAST_STALL_MS`] for them, instead of `link-stall`.
-const BROADCAST_COPIES_MIN: usize = 16 * 1024;
-const BROADCAST_STALL_MS: u64 = 100;
 /// A warning is logged when the backlogs of all shards for one peer together reach these percentages of `outbox-bytes`.
 const WARNED_AT: [u64; 2] = [50, 80];
 
@@ -56,6 +55,8 @@ pub(crate) struct Outboxes {
     stream: u64,
     /// By the peer's Raft id.
     peers: BTreeMap<u64, Outbox>,
+    /// The streams whose peers lag. It says nothing about a peer that is not linked.
+    lagging: StreamSet,
     /// The last turn stopped at [`STEP_ENTRIES`] with work left.
     has_more: bool,
 }
@@ -93,6 +94,8 @@ struct Outbox {
     /// How many of the sent entries have a [`Doubt`], and how many of those are refused. No further entry is sent meanwhile, so
     /// that none overtakes them.
     doubts: usize,
+    /// The spilled entries whose publishers still wait for the peer.
+    withheld: BTreeMap<MessageId, Withheld>,
     /// The size of all entries, including those in the gap.
     bytes: u64,
     sent_bytes: u64,
@@ -126,13 +129,22 @@ pub(crate) struct Entry {
     waiter: Option<Waiter>,
 }
 
-/// An entry was spilled after it was sent. Its publisher is acknowledged, but the peer may still refuse it for a queue or a quota.
+/// An entry was spilled after it was sent, and the peer may still refuse it for a queue or a quota. Unless the entry is
+/// [`Withheld`], its publisher is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Doubt {
     Sent,
     Refused,
     /// As accepted, which no queue or quota refuses.
     SentAgain,
+}
+
+/// An entry that was spilled before `link-stall`, and for which the store cannot stand in: its PUBACK promises that every linked
+/// peer has retained it, or a refusal after its PUBREC would double it. It is spilled only so that later entries can be.
+#[derive(Debug)]
+struct Withheld {
+    at_ms: u64,
+    waiter: Option<Waiter>,
 }
 
 /// Where the store has an entry.
@@ -171,12 +183,45 @@ impl Outboxes {
         Self {
             stream,
             peers: BTreeMap::new(),
+            lagging: StreamSet::EMPTY,
             has_more: false,
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.peers.values().all(Outbox::is_empty)
+    }
+
+    /// The streams whose peers, if linked, are silent or have stopped acknowledging.
+    pub(crate) const fn lagging(&self) -> StreamSet {
+        self.lagging
+    }
+
+    pub(crate) const fn set_lagging(&mut self, stream: ShardId, is_lagging: bool) {
+        if is_lagging {
+            self.lagging.insert(stream);
+        } else {
+            self.lagging.remove(stream);
+        }
+    }
+
+    /// The bytes of a lagging peer's entries, as long as they are below [`LAGGING_PART`] and the store has room; else 0.
+    pub(crate) fn absorbed_bytes(
+        &self,
+        peer: u64,
+        limits: &Limits,
+        persistence: &Persistence,
+    ) -> u64 {
+        let limit = bytes_max(limits, persistence) / LAGGING_PART;
+        let has_room = |outbox: &&Outbox| {
+            !outbox.is_paused
+                && !persistence.is_full()
+                && outbox.bytes + outbox.others_bytes < limit
+        };
+        self.peers
+            .get(&peer)
+            .filter(has_room)
+            .map_or(0, |outbox| outbox.bytes)
     }
 
     /// The lowest Raft index at which an entry for that peer was matched.
@@ -328,8 +373,11 @@ impl Outboxes {
                 log::warn!(node = node.as_str(), messages = messages, bytes = outbox.bytes; "dropping the outbox of a node that is no longer a member of this cluster");
             }
         }
-        self.peers
-            .retain(|_, outbox| !outbox.is_removed || outbox.bytes + outbox.reported.bytes > 0);
+        self.peers.retain(|_, outbox| {
+            !outbox.is_removed
+                || outbox.bytes + outbox.reported.bytes > 0
+                || !outbox.withheld.is_empty()
+        });
     }
 
     /// Whether the last turn left work for the next one.
@@ -419,7 +467,7 @@ impl Outboxes {
             }
         }
         if let Some(stream) = stream.filter(|_| !outbox.is_paused) {
-            outbox.send_next(me, stream, persistence);
+            outbox.send_next(me, stream, WINDOW_BYTES, persistence);
         }
     }
 
@@ -452,7 +500,9 @@ impl Outboxes {
             let is_refused = ack.refused.binary_search(&entry.item).is_ok();
             match entry.doubt {
                 None | Some(Doubt::Sent) if entry.item > ack.kept => break,
-                Some(Doubt::Sent) if is_refused => {
+                Some(Doubt::Sent)
+                    if is_refused && !outbox.withheld.contains_key(&entry.record.id) =>
+                {
                     (entry.doubt, entry.item) = (Some(Doubt::Refused), u64::MAX);
                 }
                 _ => {}
@@ -464,7 +514,8 @@ impl Outboxes {
             let Some(entry) = outbox.remove(at, context.persistence) else {
                 break;
             };
-            match entry.waiter {
+            let withheld = outbox.withheld.remove(&entry.record.id);
+            match withheld.map_or(entry.waiter, |withheld| withheld.waiter) {
                 Some(waiter) => resolved.push((waiter, is_refused)),
                 None if is_refused => context.drops.count(DropReason::OutboxRefused),
                 None => {}
@@ -509,74 +560,6 @@ impl Outboxes {
         .collect()
     }
 
-    /// Called once per turn. Sends the entries that may go, and spills those that have waited for `link-stall`, or whose
-    /// peer is down or full, to the store. Also drops the oldest entries for a down or full peer if they have expired, and
-    /// the entries for removed peers. `queues_refuse`: a peer may refuse any entry, so none is acknowledged before `link-stall`.
-    pub(crate) fn advance(
-        &mut self,
-        me: ShardId,
-        outbound: &mut OutboundStreams,
-        now_ms: u64,
-        queues_refuse: bool,
-        context: OutboxContext<'_>,
-    ) {
-        let OutboxContext {
-            limits,
-            replica,
-            persistence,
-            drops,
-            ..
-        } = context;
-        let mut has_more = false;
-        for (&peer, outbox) in &mut self.peers {
-            let mut linked = replica.linked_streams().iter();
-            if outbox.is_removed {
-                outbox.discard_gap(peer, persistence, drops);
-                has_more |= steps(|| {
-                    let Some(entry) = outbox.remove(0, persistence) else {
-                        return false;
-                    };
-                    drops.count(DropReason::NodeRemoved);
-                    if let Some(waiter) = entry.waiter {
-                        persistence.wait(waiter);
-                    }
-                    true
-                });
-            } else if !outbox.is_paused
-                && let Some(stream) =
-                    linked.find(|stream| replica.nodes().behind(*stream) == Some(peer))
-            {
-                let stream = &mut outbound[stream];
-                has_more |= steps(|| outbox.send_next(me, stream, persistence));
-                let stalled_ms = now_ms.saturating_sub(limits.link_stall.as_millis() as u64);
-                let hurries =
-                    !queues_refuse && persistence.backlog().copies() >= BROADCAST_COPIES_MIN;
-                has_more |= steps(|| {
-                    let next = outbox.entries.get(outbox.spilled);
-                    let upto_ms = match hurries && !next.is_some_and(Entry::may_be_doubled) {
-                        true => now_ms.saturating_sub(BROADCAST_STALL_MS),
-                        false => stalled_ms,
-                    };
-                    outbox.spill_next(upto_ms, queues_refuse, me, persistence)
-                });
-            } else {
-                has_more |= steps(|| outbox.spill_next(u64::MAX, queues_refuse, me, persistence));
-                has_more |= steps(|| outbox.expire_next(now_ms, persistence, drops));
-            }
-            if outbox.has_spilled() && persistence.pager().is_on() {
-                outbox.page(peer, me, persistence);
-            }
-            let backlog = outbox.backlog(now_ms);
-            if std::mem::replace(&mut outbox.reported, backlog) != backlog {
-                let backlogs = replica.backlogs();
-                backlogs.set(peer, me, backlog);
-                outbox.others_bytes = backlogs.of(peer).bytes - backlog.bytes;
-                outbox.warn(peer, bytes_max(limits, persistence));
-            }
-        }
-        self.has_more = has_more;
-    }
-
     pub(crate) fn assert_invariants(&self) {
         for outbox in self.peers.values() {
             assert!(outbox.sent <= outbox.entries.len());
@@ -617,15 +600,6 @@ impl Entry {
     fn bytes(&self) -> u64 {
         (ENTRY_BYTES + self.record.message.size()) as u64
     }
-
-    fn is_of_tenant(&self) -> bool {
-        namespace::without_marker(&self.record.message.topic).is_some()
-    }
-
-    /// Whether a [`Doubt`] could break exactly-once.
-    fn may_be_doubled(&self) -> bool {
-        self.record.message.qos == QoS::ExactlyOnce && self.is_of_tenant()
-    }
 }
 
 impl Outbox {
@@ -662,13 +636,19 @@ impl Outbox {
     }
 
     /// Sends the next entry. Returns false if none may go.
-    fn send_next(&mut self, me: ShardId, stream: &mut Stream, persistence: &Persistence) -> bool {
+    fn send_next(
+        &mut self,
+        me: ShardId,
+        stream: &mut Stream,
+        window_bytes: u64,
+        persistence: &Persistence,
+    ) -> bool {
         if self.doubts > 0 {
             self.send_refused(me, stream);
             return false;
         }
         let has_room = self.sent < WINDOW_ENTRIES
-            && self.sent_bytes < WINDOW_BYTES
+            && self.sent_bytes < window_bytes
             && self.sent < self.head_len();
         let next = self.entries.get_mut(self.sent);
         let Some(entry) =
@@ -697,36 +677,6 @@ impl Outbox {
                 Some(Doubt::SentAgain),
             );
         }
-    }
-
-    /// Stores the next entry, so that its publisher waits for the store instead of the peer. Returns false if there is no
-    /// next entry, it was added after `upto_ms`, or the store is full.
-    fn spill_next(
-        &mut self,
-        upto_ms: u64,
-        queues_refuse: bool,
-        me: ShardId,
-        persistence: &mut Persistence,
-    ) -> bool {
-        let next = self.entries.get(self.spilled);
-        if next.is_none_or(|entry| entry.record.at_ms > upto_ms) || persistence.is_full() {
-            return false;
-        }
-        self.store(self.spilled, me, persistence);
-        let entry = &mut self.entries[self.spilled];
-        if !std::mem::replace(&mut entry.is_accepted, true)
-            && self.spilled < self.sent
-            && entry.record.publisher > TRANSFER
-            && (queues_refuse || entry.is_of_tenant())
-        {
-            entry.doubt = Some(Doubt::Sent);
-            self.doubts += 1;
-        }
-        if let Some(waiter) = entry.waiter.take() {
-            persistence.wait(waiter);
-        }
-        self.spilled += 1;
-        true
     }
 
     /// Drops the oldest entry if it is spilled to the store and has expired `[MQTT5-3.3.2-5]`.

@@ -50,6 +50,9 @@ pub enum ToShard {
     /// From the cluster: the link of this stream is down or stalled, so publishers stop waiting for the peer to confirm its
     /// copies of retained messages.
     Unlinked(ShardId),
+    /// From the cluster: whether the peer of this stream *lags*, so that this shard's outbox waits for it no longer. Sent at each
+    /// change, and once for each link.
+    Lagging(ShardId, bool),
     /// Once at start, with a store or a cluster. The shard answers when the other shards and the cluster's routes know its
     /// interest.
     Restored(Sender<ShardId>),

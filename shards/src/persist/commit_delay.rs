@@ -49,6 +49,8 @@ const CATCH_UP_MS: u64 = 200;
 // the sum: one interval before a `FlushAcks` restarts the clock, both holds, and one interval until the next poll
 pub const COMMIT_HOLD_MAX: Duration =
     Duration::from_millis(INTERVAL_MAX_MS + ACKS_HOLD_MS + CATCH_UP_MS + INTERVAL_MAX_MS);
+// the hold alone must not make a peer write its outboxes
+const _: () = assert!(COMMIT_HOLD_MAX.as_millis() < corqtt_port::outbox::LAG_MIN.as_millis());
 
 /// What to do with the open batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -395,7 +395,7 @@ pub(super) const ROWS: &[Row] = &[
         "time after which a node that is cut off closes connections of persistent sessions")
         .sets(fields!(limits.fence_timeout)),
     key("cluster.link-stall", seconds(LINK_STALL_MIN_SECS, 3600), Is("3s"),
-        "time after which a peer that acknowledges nothing counts as stalled; messages for its persistent sessions then go to its outbox")
+        "time after which a peer that acknowledges nothing counts as down; the longest wait of a publisher for it, as with a retained message")
         .sets(fields!(limits.link_stall)),
     key("cluster.holder-timeout", seconds(1, 86_400), Is("30s"),
         "time after which the client of an unreachable holder gets a new session, unless the holder's store can be adopted from its \

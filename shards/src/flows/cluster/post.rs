@@ -84,7 +84,9 @@ impl Shard {
         if to.waits && !is_accepted {
             routed.outboxes.insert(stream);
         }
-        let stream = is_linked.then(|| &mut self.outbound[stream]);
+        // a lagging peer gets the entry at the end of the turn, once it is spilled
+        let is_sent = is_linked && !self.outboxes.lagging().contains(stream);
+        let stream = is_sent.then(|| &mut self.outbound[stream]);
         self.outboxes
             .push(entry, stores, self.me, stream, &mut self.persistence);
         true

@@ -38,6 +38,9 @@ impl Shard {
                 ToShard::Told(message) => self.handle_cluster(message),
                 ToShard::Difference(difference) => self.begin_repair(difference),
                 ToShard::Unlinked(stream) => self.handle_unlinked(stream),
+                ToShard::Lagging(stream, is_lagging) => {
+                    self.outboxes.set_lagging(stream, is_lagging);
+                }
                 ToShard::Restored(reply) => self.lifecycle.await_restored(reply),
                 // main has bound the addresses already, so this fails only for lack of descriptors or memory, or if another
                 // process has begun to listen there since

@@ -9,6 +9,7 @@
 //! * A held message is neither delivered nor acknowledged: if its connection ends, its client still has it.
 //! * Only clients are held, never the streams of other shards or nodes. So no path waits for another one.
 //! * A peer that is down or stalls, and a store without room, hold nobody: the outbox and the refusals apply instead.
+//! * A lagging peer's outbox is on the path to the store. It holds publishers before it is full, and refuses none.
 
 use bytes::Bytes;
 use corqtt_codec::{Publish, QoS, ReasonCode, TopicName};
@@ -18,6 +19,7 @@ use corqtt_session::QueueFull;
 use corqtt_topics::ShardId;
 use corqtt_transport::LARGE_PACKET_BYTES_MIN;
 
+use crate::cluster::outbox::LAGGING_PART;
 use crate::limited::Limited;
 use crate::limits::paths::{Destination, Load, MESSAGE_BYTES, Needs};
 use crate::mqtt::pending::{Held, Pending};
@@ -164,9 +166,9 @@ impl Shard {
             .iter()
             .map(|stream| (Destination::Peer(stream), weight));
         let mut needs: Needs = peers.collect();
-        // the store gets a retained message, and one for a persistent session here or on a peer that is not linked (its
-        // outbox)
-        if is_retained || !(found.persistent - linked).is_empty() {
+        // the store gets a retained message, and one for a persistent session here or on a peer that lags or is not
+        // linked (its outbox)
+        if is_retained || !(found.persistent - (linked - self.outboxes.lagging())).is_empty() {
             let weight = weight + found.subscriptions.saturating_sub(1) as u64 * MESSAGE_BYTES;
             needs.push((Destination::Store, weight));
             if found.subscriptions >= BROADCAST_SUBSCRIBERS_MIN {
@@ -218,14 +220,20 @@ impl Shard {
         let weigh = |volume: Volume| volume.bytes + volume.items * MESSAGE_BYTES;
         let peer = self.cluster.replica().nodes().behind(stream);
         let unsent = peer.map_or(0, |peer| self.outboxes.unsent_bytes(peer));
-        let (stream, limits) = (&self.outbound[stream], &self.config.mqtt.limits);
+        let limits = &self.config.mqtt.limits;
+        let lagging = peer.filter(|_| self.outboxes.lagging().contains(stream));
+        let absorbed = lagging.map_or(0, |peer| {
+            self.outboxes
+                .absorbed_bytes(peer, limits, &self.persistence)
+        });
+        let stream = &self.outbound[stream];
         let bytes_max = match limits.memory_bytes_max {
             0 => PEER_BYTES_MAX,
             bytes => (bytes / PEER_MEMORY_PART).clamp(PEER_BYTES_MIN, PEER_BYTES_MAX),
         };
         Load {
-            queued: weigh(stream.outstanding()) + unsent,
-            limit: bytes_max.min(limits.outbox_bytes()),
+            queued: (weigh(stream.outstanding()) + unsent).saturating_sub(absorbed),
+            limit: bytes_max.min(limits.outbox_bytes() / lagging.map_or(1, |_| LAGGING_PART)),
             drained: weigh(stream.delivered()),
         }
     }

@@ -352,12 +352,19 @@ impl Shard {
             this.leave_to_shard(&group.filter, outgoing, publisher, among, routed)
                 || this.deliver_to_group(&group.filter, outgoing, publisher, &[], among, routed)
         };
-        if is_node_local && self.config.is_node(shard) {
+        if !self.config.is_node(shard) {
+            return GroupRoute::Stream(shard);
+        }
+        let reachable = self.reachable();
+        // a group prefers a member on a peer that keeps up to one on a lagging peer, and that to one on a peer that is down
+        let mut preferred = [reachable - self.outboxes.lagging(), reachable]
+            .into_iter()
+            .take_while(|among| !among.contains(shard));
+        if is_node_local {
             // a `$SYS` message goes to a member on this node, or to none
             choose_again(self, self.config.local_shards());
             GroupRoute::Done
-        } else if !self.is_reachable(shard) && choose_again(self, self.reachable()) {
-            // a group prefers a reachable member to one on a peer that is down
+        } else if preferred.any(|among| choose_again(self, among)) {
             GroupRoute::Diverted
         } else {
             GroupRoute::Stream(shard)

@@ -182,6 +182,59 @@ fn a_peer_that_goes_down_holds_nobody() {
 }
 
 #[test]
+fn a_lagging_peer_holds_nobody_until_its_outbox_is_a_quarter_full_and_refuses_nobody() {
+    let limited =
+        |config: &mut Config| config.mqtt.limits.outbox_bytes_max = 4 * 16 * FILLING_BYTES as u64;
+    let node = Sending::start(PLAIN, limited, with_store);
+    let member = &node.member;
+    let mut client = member.broker.client("c");
+    // twelve fill the path
+    for number in 0..13 {
+        client.send(&numbered(number, FILLING_BYTES));
+    }
+    node.await_held(1);
+    member
+        .shard(SHARD)
+        .push(ToShard::Lagging(member.nodes[0].stream, true));
+    for number in 0..16 {
+        if number >= 13 {
+            client.send(&numbered(number, FILLING_BYTES));
+        }
+        assert_eq!(client.packet(), (0x40, vec![0, number + 1]));
+    }
+    let held = member.broker.limited("peer-behind");
+    client.send(&numbered(16, FILLING_BYTES));
+    node.await_held(held + 1);
+    expect_silence(&mut client);
+    assert_eq!(member.broker.dropped("outbox-full"), 0);
+    node.member.broker.drain(client);
+}
+
+#[test]
+fn a_group_prefers_members_on_peers_that_do_not_lag() {
+    let member = Member::start(SOME[0]);
+    member
+        .shard(SHARD)
+        .push(ToShard::Lagging(member.nodes[0].stream, true));
+    for (node, peer) in member.nodes.iter().enumerate() {
+        member.replica.set_linked(peer.stream, true);
+        member.wants(node, 1, "$share/g/t", ONE_MEMBER);
+    }
+    let mut client = member.broker.client("c");
+    let mut expect_at = |node: usize| {
+        for _ in 0..8 {
+            client.send(&publish_bytes(0x32, "t", 1, b"x"));
+            assert_eq!(client.packet().0, 0x40);
+            assert_eq!(member.nodes[node].publish().2, "t");
+        }
+    };
+    expect_at(1);
+    member.replica.set_linked(member.nodes[1].stream, false);
+    expect_at(0);
+    member.broker.drain(client);
+}
+
+#[test]
 fn a_held_message_is_not_matched_without_the_lease() {
     let lease = Arc::new(LeaseGrant::default());
     lease.extend(u64::MAX);

@@ -509,6 +509,68 @@ fn what_a_linked_peer_does_not_keep_in_time_is_stored_and_acknowledged() {
     storing.member.broker.drain(publisher);
 }
 
+/// Sends a PUBLISH that begins with the byte `first` to the peer, which then lags. Returns its publisher, once a later publisher
+/// has been acknowledged.
+fn publish_before_a_lag(storing: &StoringNode, first: u8) -> Client {
+    let (member, peer) = (&storing.member, &storing.member.nodes[0]);
+    let (mut earlier, mut later) = (
+        member.broker.client("earlier"),
+        member.broker.client("later"),
+    );
+    earlier.send(&publish_bytes(first, "t/1", 1, b"x"));
+    assert_eq!(peer.publish().2, "t/1");
+    member
+        .shard(SHARD)
+        .push(ToShard::Lagging(peer.stream, true));
+    later.send(&publish_bytes(0x32, "t/2", 1, b"x"));
+    assert_eq!(later.packet(), (0x40, vec![0, 1]));
+    earlier
+}
+
+#[test]
+fn what_a_lagging_peer_has_not_kept_is_stored_and_acknowledged() {
+    for (first, answer) in [(0x32, 0x40), (0x34, 0x50)] {
+        let storing = StoringNode::start(false);
+        let mut publisher = publish_before_a_lag(&storing, first);
+        assert_eq!(publisher.packet(), (answer, vec![0, 1]));
+        let ops = storing.store.batches().concat();
+        assert_eq!(ops.iter().filter(|op| is_posted(op)).count(), 2);
+        assert_eq!(storing.member.nodes[0].publish().2, "t/2");
+        storing.member.broker.drain(publisher);
+    }
+}
+
+#[test]
+fn a_retained_message_waits_for_a_lagging_peer_until_that_has_it_or_is_down() {
+    for is_down in [false, true] {
+        let storing = StoringNode::start(false);
+        let (member, peer) = (&storing.member, &storing.member.nodes[0]);
+        let mut publisher = publish_before_a_lag(&storing, 0x33);
+        expect_silence(&mut publisher);
+        if is_down {
+            member.replica.set_linked(peer.stream, false);
+            member.shard(SHARD).push(ToShard::Unlinked(peer.stream));
+        } else {
+            member.ack(peer, SHARD, 1, 1, &[]);
+        }
+        assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
+        storing.member.broker.drain(publisher);
+    }
+}
+
+#[test]
+fn qos_2_that_a_lagging_peer_refuses_is_refused_and_not_sent_again() {
+    let rejects = |config: &mut Config| config.mqtt.session.queue_full = QueueFull::Reject;
+    let storing = StoringNode::with(false, rejects);
+    let (member, peer) = (&storing.member, &storing.member.nodes[0]);
+    let mut publisher = publish_before_a_lag(&storing, 0x34);
+    expect_silence(&mut publisher);
+    member.ack(peer, SHARD, 1, 1, &[1]);
+    publisher.expect_end();
+    assert_eq!(peer.publish().2, "t/2");
+    storing.member.broker.drain(());
+}
+
 /// Sends a message to the peer while the store holds up a large broadcast. Returns both publishers, and how many operations wait.
 fn publish_beside_a_broadcast(storing: &StoringNode) -> (Client, Client, u64) {
     let (broker, store) = (&storing.member.broker, &storing.store);

@@ -192,6 +192,10 @@ impl Shards for Inboxes {
     fn unlinked(&self, shard: ShardId, stream: ShardId) {
         self.0[usize::from(shard.0)].push(ToShard::Unlinked(stream));
     }
+
+    fn lagging(&self, shard: ShardId, stream: ShardId, is_lagging: bool) {
+        self.0[usize::from(shard.0)].push(ToShard::Lagging(stream, is_lagging));
+    }
 }
 
 impl Mailboxes for Inboxes {
