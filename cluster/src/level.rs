@@ -27,6 +27,8 @@ impl ProtocolLevel {
     pub const SHARED_ROLES: Self = Self(11);
     /// The leader declares a node dead before `dead-node-timeout`, on the members' reports of waiting clients and hung disks.
     pub(crate) const EARLY_DEATHS: Self = Self(11);
+    /// A bridge's session may have a dead letter to retry.
+    pub const QUEUED_RETRIES: Self = Self(11);
     /// A user's record may have an old password.
     pub const OLD_PASSWORDS: Self = Self(11);
     /// A session is handed over with the messages of its QoS 2 jobs that have had their PUBREC.

@@ -48,7 +48,7 @@ mod waiter;
 
 pub use bridge::{
     ALL_TENANTS_PROPERTY, BridgeRequest, BridgeSession, GENERATED_ID_RECORD, NAMED_ID_RECORD,
-    RECORD_PREFIX, VIA_PROPERTY,
+    RECORD_PREFIX, RETRY_TOPIC, VIA_PROPERTY,
 };
 pub use caller::Outcome;
 pub use caller::ReplyTo;

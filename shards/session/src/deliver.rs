@@ -10,6 +10,7 @@ mod queue;
 mod rewritten;
 mod scan;
 mod segment;
+mod sink;
 mod spool;
 
 use std::sync::Arc;
@@ -25,12 +26,13 @@ pub use self::jobs::{DoneJob, HeldJob};
 pub use self::paging::{PAGED_ENTRY_BYTES, StoredRange, WantedPage};
 pub(crate) use self::queue::{Queue, Queued};
 pub use self::segment::{LOOK_AHEAD_MESSAGES, Peeked};
+pub use self::sink::SinkCopy;
 use crate::causes::DropReason;
 use crate::drops::Drops;
 use crate::held::{Held, HeldIds};
 use crate::journal::Delivery;
 use crate::outgoing::{Frame, Outgoing, Receipt};
-use crate::{Limits, Now, Output, Session};
+use crate::{Limits, Now, Output, Session, SessionKind};
 
 /// A message below this size always fits the largest MQTT packet, even with the header's properties and subscription
 /// identifiers.
@@ -374,7 +376,7 @@ impl Session {
         self.packet_bytes_max == u32::MAX && outgoing.message.size() < ALWAYS_FITS_BYTES
     }
 
-    /// Sends a message of a `$` topic to a client outside the tenants.
+    /// Sends a message of a `$` topic to a client outside the tenants, or to a sink, which gets no other topic.
     #[inline(never)]
     fn send_in_view(
         &mut self,
@@ -385,6 +387,10 @@ impl Session {
         limits: &Limits,
         drops: &mut Drops,
     ) -> Delivered {
+        if self.kind == SessionKind::Sink {
+            SinkCopy::write(&outgoing.message, fields.packet_id, out);
+            return Delivered::Sent;
+        }
         let mut buffer = String::new();
         let Some(topic) = self.view.show(outgoing.message.topic.as_str(), &mut buffer) else {
             return Delivered::dropped(DropReason::NotAuthorized, drops);

@@ -62,9 +62,8 @@ impl Session {
         let own = namespace::split_topic(message.topic.as_str()).0?;
         let block = PublishProperties::from_forwarded(message.properties);
         let answers_at = block.response_topic()?.as_str();
-        // the rules of a bridge decide where an answer goes, and a sink answers nobody
-        let is_bridge = matches!(self.kind, SessionKind::Bridge | SessionKind::Sink);
-        (!is_bridge).then(|| {
+        // the rules of a bridge decide where an answer goes
+        (self.kind != SessionKind::Bridge).then(|| {
             block.with_response_topic(
                 &[ALL_TENANTS, namespace::tenant(own), "/", answers_at].concat(),
             )

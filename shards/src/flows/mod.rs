@@ -112,6 +112,7 @@ pub(crate) mod observe {
 pub(crate) mod outputs {
     pub(crate) mod entries;
     pub(crate) mod meter;
+    pub(crate) mod sink_readers;
     pub(crate) mod spools;
     pub(crate) mod tenants;
 }

@@ -43,6 +43,7 @@ pub(crate) enum Stage {
 /// A connection: one slot, owned by this shard.
 #[derive(Debug)]
 pub(crate) struct Connection {
+    /// `None` for the reader of a sink, and once the slot is free.
     pub(crate) fd: Option<OwnedFd>,
     pub(crate) generation: u32,
     pub(crate) session: SessionSlot,

@@ -128,7 +128,7 @@ impl Connections {
     /// Takes a slot for a new connection.
     pub(crate) fn add(
         &mut self,
-        fd: OwnedFd,
+        fd: Option<OwnedFd>,
         layers: Option<Box<Layered>>,
         peer: Peer,
         listener: u16,
@@ -144,7 +144,7 @@ impl Connections {
             (old.generation.wrapping_add(1), old.timer)
         });
         let connection = Connection {
-            fd: Some(fd),
+            fd,
             generation,
             session: SessionSlot::NONE,
             stage: Stage::Opening,
@@ -834,7 +834,7 @@ mod tests {
 
     fn add(connections: &mut Connections) -> ConnectionSlot {
         let fd = std::fs::File::open("/dev/null").expect("a descriptor");
-        connections.add(fd.into(), None, Peer::Unix, 0, 0, false)
+        connections.add(Some(fd.into()), None, Peer::Unix, 0, 0, false)
     }
 
     #[test]

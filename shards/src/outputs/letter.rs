@@ -2,8 +2,8 @@
 //! A dead letter, and the list that keeps it.
 //!
 //! Each source, such as `bridge/hub` or `group/billing`, has two [lists](List) for each tenant. A value is a [`DeadLetter`] in postcard,
-//! so the order and types of its fields belong to the format of spools. In format 2, the expiry of a message that has one follows
-//! it as 8 bytes, which a reader of format 1 ignores.
+//! so the order and types of its fields belong to the format of spools. In format 2, a message with an expiry or a retry id is
+//! followed by these two, as 8 bytes each and 0 for none. A reader of format 1 ignores them.
 
 use std::fmt::Write;
 
@@ -38,6 +38,9 @@ pub enum Content {
         /// In ms since 1970.
         #[serde(skip)]
         expires_at_ms: Option<u64>,
+        /// Of a bridge's QoS 2 message. Unlike its id in a list, it stays when the letter moves.
+        #[serde(skip)]
+        retry_id: Option<u64>,
     },
     Event {
         client_id: String,
@@ -66,8 +69,15 @@ impl DeadLetter {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_vec(self).expect("writing to a vector cannot fail");
-        if let Content::Message { expires_at_ms, .. } = self.content {
-            bytes.extend(expires_at_ms.into_iter().flat_map(u64::to_be_bytes));
+        if let Content::Message {
+            expires_at_ms,
+            retry_id,
+            ..
+        } = self.content
+            && expires_at_ms.or(retry_id).is_some()
+        {
+            let numbers = [expires_at_ms, retry_id].map(Option::unwrap_or_default);
+            bytes.extend(numbers.into_iter().flat_map(u64::to_be_bytes));
         }
         bytes
     }
@@ -76,8 +86,15 @@ impl DeadLetter {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut letter, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
-        if let Content::Message { expires_at_ms, .. } = &mut letter.content {
-            *expires_at_ms = rest.first_chunk().copied().map(u64::from_be_bytes);
+        if let Content::Message {
+            expires_at_ms,
+            retry_id,
+            ..
+        } = &mut letter.content
+        {
+            let numbers = rest.as_chunks().0;
+            let number = |at: usize| numbers.get(at).copied().map(u64::from_be_bytes);
+            [*expires_at_ms, *retry_id] = [0, 1].map(|at| number(at).filter(|number| *number > 0));
         }
         Some(letter)
     }
@@ -171,11 +188,15 @@ mod tests {
     #[test]
     fn a_message_to_retry_keeps_its_format() {
         const FORMAT_1: &[u8] = b"\x07\x02no\x00\x01\x01t\x02\x01\x00\x02{}";
-        let stored = [FORMAT_1, b"\0\0\0\0\0\0\x01\x02"].concat();
-        for (bytes, expiry) in [(FORMAT_1, None), (&stored, Some(258))] {
+        let stored = |expiry: u8, id: u8| [FORMAT_1, &[0; 7], &[expiry], &[0; 7], &[id]].concat();
+        for (bytes, numbers) in [
+            (FORMAT_1, [None, None]),
+            (&stored(2, 0), [Some(2), None]),
+            (&stored(0, 3), [None, Some(3)]),
+        ] {
             let letter = DeadLetter::decode(bytes).expect("a letter");
             assert!(
-                matches!(letter.content, Content::Message { qos: 2, expires_at_ms, .. } if expires_at_ms == expiry)
+                matches!(letter.content, Content::Message { qos: 2, expires_at_ms, retry_id, .. } if [expires_at_ms, retry_id] == numbers)
             );
             assert_eq!(letter.encode(), bytes);
         }

@@ -52,6 +52,7 @@ impl Shard {
         self.metrics.assert_invariants();
         self.observers.assert_invariants();
         self.outputs.assert_invariants();
+        self.sink_readers.assert_invariants();
         self.delayed.assert_invariants();
         self.operators.assert_invariants();
         self.assert_connections_match_sessions();

@@ -51,6 +51,7 @@ use crate::route::inbound_streams::InboundStreams;
 use crate::route::outbound_streams::OutboundStreams;
 use crate::route::route_waits::RouteWaits;
 use crate::route::router::Router;
+use crate::sinks::readers::SinkReaders;
 
 /// A shard's connections to the other threads.
 pub struct Ports {
@@ -126,6 +127,7 @@ pub struct Shard {
 
     pub(crate) limits: Limiters,
     pub(crate) outputs: OutputSessions,
+    pub(crate) sink_readers: SinkReaders,
     pub(crate) delayed: DelayQueues,
     pub(crate) metrics: Metrics,
     pub(crate) observers: Observers,
@@ -203,6 +205,7 @@ impl Shard {
             forwarding: ForwardingRecords::default(),
             observers: Observers::new(limits.options().is_sparkplug_aware),
             outputs: OutputSessions::new(config.mqtt.session.clone()),
+            sink_readers: SinkReaders::default(),
             delayed: DelayQueues::default(),
             limits,
             metrics: Metrics::new(usize::from(config.stream_count()), ports.clients),

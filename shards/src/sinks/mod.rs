@@ -3,14 +3,17 @@
 
 pub(crate) mod capture;
 mod omissions;
+pub(crate) mod readers;
 pub(crate) mod replays;
 pub(crate) mod stamp;
 
 use corqtt_session::SessionKind;
+pub use corqtt_session::SinkCopy;
 
 pub use self::capture::Capture;
 pub(crate) use self::capture::Captures;
 pub use self::omissions::{Omissions, Omitted};
+pub use self::readers::{SinkPorts, SinkRequest};
 pub use self::stamp::{Id, Stamped};
 
 /// The topic of a sink's copies, if this is a sink's client id. It lies in a namespace that no tenant can have, and a back

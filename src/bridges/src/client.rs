@@ -142,8 +142,8 @@ impl Dialer {
             .user_property(ALL_TENANTS_PROPERTY, "")
             .map_err(|error| refused(&error))?;
         while !*self.is_stopping.borrow() && Instant::now() < ends_at {
-            let mut link = open_link(&self.host.probes[(self.host.owner)(&client_id)])
-                .map_err(|error| refused(&error))?;
+            let mut link =
+                open_link(&self.host.shard_of(&client_id)).map_err(|error| refused(&error))?;
             let connect = Connect {
                 clean_start: true,
                 session_expiry_secs: None,

@@ -7,6 +7,7 @@
 //! * A refused message is set aside at once. After any other error, all messages wait.
 //! * A target may refuse by closing or by silence, as MQTT 3 must. That counts at the third connection in a row that ends so while the
 //!   same message is the only one sent.
+//! * A dead letter that is sent again follows the same rules, but gets an [`Answer`] instead of being set aside or repeated.
 
 mod loops;
 #[cfg(test)]
@@ -17,9 +18,11 @@ use std::num::NonZeroU16;
 
 use corqtt_codec::packet_type::{PUBACK, PUBREC};
 use corqtt_codec::{Message, Packet, PacketId, QoS, ReasonCode, Version, encode};
+use corqtt_platform::delivery::NotAccepted;
 use corqtt_settings::bridges::Rule;
 
 use self::loops::Loops;
+use super::handshake::{describe, is_refusal};
 use super::limits::Limits;
 use super::pacing::{BACKOFF, Rate};
 use super::releases::write;
@@ -32,7 +35,7 @@ const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 /// No message is added to an output of this size, so that acknowledgements and pings do not wait long.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 /// So many connections in a row that end at one message are a refusal.
-pub(super) const CLOSES_MAX: u8 = 3;
+const CLOSES_MAX: u8 = 3;
 
 /// Whether what was in flight may have caused the end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,11 +59,13 @@ enum Step {
 
 #[derive(Debug)]
 struct Entry {
-    /// The place in the order of arrival.
+    /// The place in the order of arrival; 0 for a dead letter that has gone past the others.
     seq: u64,
     id: PacketId,
     /// The type of the acknowledgement that the source waits for.
     ack: Option<u8>,
+    /// The key of the dead letter that this is.
+    letter: Option<u64>,
     message: Message,
     step: Step,
     dup: bool,
@@ -76,8 +81,30 @@ struct Entry {
 }
 
 impl Entry {
+    const fn new(seq: u64, id: PacketId, message: Message) -> Self {
+        Self {
+            seq,
+            id,
+            ack: None,
+            letter: None,
+            message,
+            step: Step::Due,
+            dup: false,
+            lacks_rule: false,
+            was_in_flight_at_close: false,
+            goes_alone: false,
+            closes: 0,
+            sent_ms: 0,
+        }
+    }
+
+    /// Whether the source, or the sender of a dead letter, waits for its outcome.
+    const fn is_awaited(&self) -> bool {
+        self.ack.is_some() || self.letter.is_some()
+    }
+
     fn is_qos0(&self) -> bool {
-        self.ack.is_none() && self.message.qos == QoS::AtMostOnce
+        !self.is_awaited() && self.message.qos == QoS::AtMostOnce
     }
 
     const fn is_in_flight(&self) -> bool {
@@ -93,6 +120,17 @@ pub(super) struct Letter {
     pub(super) message: Message,
     /// Its place in the flow; `None` if its source no longer has it.
     pub(super) seq: Option<u64>,
+    /// Its packet id, if its source waits for PUBREC.
+    pub(super) qos2_id: Option<PacketId>,
+}
+
+/// What has become of a dead letter that was sent again.
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) key: u64,
+    /// It has come from the source, as a QoS 2 message.
+    pub(super) was_queued: bool,
+    pub(super) outcome: Result<(), NotAccepted>,
 }
 
 /// Places in a flow's order of arrival.
@@ -151,6 +189,8 @@ pub(super) struct Flow {
     has_last_accepted: bool,
     loops: Loops,
     letters: Vec<Letter>,
+    /// The source gets no acknowledgement until they are taken.
+    letter_answers: Vec<Answer>,
     counts: Counts,
 }
 
@@ -224,6 +264,51 @@ impl Flow {
         self.push(PacketId(NonZeroU16::MAX), None, false, Ok(message));
     }
 
+    /// Takes a dead letter, which goes before all that waits, even during a pause. No message may have its packet id.
+    pub(super) fn handle_letter(&mut self, key: u64, id: PacketId, message: Message) {
+        self.bytes[0] += message.size();
+        self.cursor = 0;
+        self.begun.push_front(Entry {
+            letter: Some(key),
+            ..Entry::new(0, id, message)
+        });
+    }
+
+    /// Takes a dead letter that the source has published at QoS 2. Without a message, it is only acknowledged.
+    pub(super) fn handle_queued_letter(
+        &mut self,
+        id: PacketId,
+        dup: bool,
+        letter: Option<(u64, Message)>,
+    ) {
+        let (key, message) = letter.unzip();
+        self.push(id, Some(PUBREC), dup, message.ok_or(Skip::Duplicate));
+        if let Some(entry) = self.waiting.back_mut() {
+            entry.letter = key;
+        }
+    }
+
+    /// The key of the letter of [`Self::handle_letter`], until it has its answer.
+    pub(super) fn passing_letter(&self) -> Option<u64> {
+        let first = self.begun.front();
+        first.filter(|entry| entry.seq == 0)?.letter
+    }
+
+    /// Gives that letter up, unless the target is about to show whether it takes it.
+    pub(super) fn withdraw_letter(&mut self) {
+        if self.has_due_letter() && self.begun[0].closes == 0 {
+            self.finish(0);
+        }
+    }
+
+    pub(super) fn take_answers(&mut self) -> Vec<Answer> {
+        std::mem::take(&mut self.letter_answers)
+    }
+
+    fn has_due_letter(&self) -> bool {
+        self.passing_letter().is_some() && self.begun[0].step == Step::Due
+    }
+
     /// MQTT 3 brokers may repeat a message on the same connection, and its PUBREL must not overtake the copy.
     fn is_repeat(&self, id: PacketId, ack: Option<u8>, dup: bool) -> bool {
         dup && ack == Some(PUBREC)
@@ -245,17 +330,10 @@ impl Flow {
         };
         self.arrivals += 1;
         let entry = Entry {
-            seq: self.arrivals,
-            id,
             ack,
-            message,
             step,
             dup,
-            lacks_rule: false,
-            was_in_flight_at_close: false,
-            goes_alone: false,
-            closes: 0,
-            sent_ms: 0,
+            ..Entry::new(self.arrivals, id, message)
         };
         if step == Step::Due {
             self.bytes[usize::from(entry.is_qos0())] += entry.message.size();
@@ -285,7 +363,14 @@ impl Flow {
             let accepted = self.accept(at, now_ms);
             return (kind == PUBREC).then_some(accepted);
         }
-        if entry.ack.is_none() {
+        if entry.letter.is_some() {
+            let why = format!("the remote refuses it with {}", describe(reason, None));
+            let outcome = match is_refusal(reason) {
+                true => NotAccepted::Refused(why),
+                false => NotAccepted::Failed(why),
+            };
+            self.answer(at, Err(outcome));
+        } else if entry.ack.is_none() {
             self.finish(at);
         } else if is_refusal(reason) {
             self.set_aside(at, Skip::Refused, Some(reason));
@@ -374,7 +459,7 @@ impl Flow {
                 self.skip(at, Skip::Offline);
             }
         }
-        self.begun.retain(|entry| entry.ack.is_some());
+        self.begun.retain(Entry::is_awaited);
         (self.cursor, self.inflight, self.qos2_inflight) = (0, 0, 0);
         (self.pings_answered, self.needs_ping) = (self.pings_sent, false);
         is_counted
@@ -404,7 +489,7 @@ impl Flow {
             .loops
             .holds(self.bytes() + self.qos0_bytes() >= BYTES_MAX / 2, now_ms);
         while !is_held
-            && self.paused_until_ms <= now_ms
+            && (self.paused_until_ms <= now_ms || self.has_due_letter())
             && target.output.len() < OUTPUT_BYTES_MAX
             && self.rate.next_ms() <= now_ms
             && let Some(at) = self.next_due()
@@ -430,7 +515,7 @@ impl Flow {
 
     /// The type and packet id of the next acknowledgement for the source.
     pub(super) fn poll_ack(&mut self) -> Option<(u8, PacketId)> {
-        if self.loops.deadline_ms().is_some() {
+        if self.loops.deadline_ms().is_some() || !self.letter_answers.is_empty() {
             return None;
         }
         while let Some(entry) = self.begun.pop_front_if(|entry| entry.step == Step::Done) {
@@ -458,12 +543,15 @@ impl Flow {
         std::mem::take(&mut self.letters)
     }
 
-    pub(super) fn handle_stored(&mut self, letter: &Letter, now_ms: u64) {
+    /// `is_acknowledged`: the source has taken the letter's commit for its acknowledgement.
+    pub(super) fn handle_stored(&mut self, letter: &Letter, is_acknowledged: bool, now_ms: u64) {
         self.counts.skipped[letter.why as usize] += 1;
         self.counts.set_aside[letter.why as usize] += 1;
         self.end_failures(now_ms);
         if let Some(at) = self.entry_of(letter) {
             self.finish(at);
+            self.acknowledged += u64::from(is_acknowledged);
+            self.begun[at].ack.take_if(|_| is_acknowledged);
         }
     }
 
@@ -507,15 +595,6 @@ impl Flow {
         })
     }
 
-    /// Whether the rate allows a message that the flow does not send itself, which is then counted.
-    pub(super) fn take_rate(&mut self, bytes: usize, now_ms: u64) -> bool {
-        let is_allowed = self.rate.next_ms() <= now_ms;
-        if is_allowed {
-            self.rate.take(bytes, now_ms);
-        }
-        is_allowed
-    }
-
     /// A number that stays the same while the same message is the oldest without an answer.
     pub(super) fn awaited_message(&self) -> Option<u64> {
         let oldest = self.begun.iter().find(|entry| entry.is_in_flight())?;
@@ -538,7 +617,8 @@ impl Flow {
 
     pub(super) fn position(&self) -> Position {
         let next = self.arrivals + 1;
-        let oldest = self.entries().next().map_or(next, |entry| entry.seq);
+        let mut places = self.entries().map(|entry| entry.seq);
+        let oldest = places.find(|seq| *seq > 0).unwrap_or(next);
         Position { oldest, next }
     }
 
@@ -608,7 +688,7 @@ impl Flow {
     }
 
     fn transmit(&mut self, at: usize, target: &mut Target<'_>, now_ms: u64) {
-        if (target.has_seen)(&self.begun[at].message) {
+        if self.begun[at].letter.is_none() && (target.has_seen)(&self.begun[at].message) {
             return self.skip(at, Skip::Loop);
         }
         if self.begun[at].lacks_rule {
@@ -628,7 +708,7 @@ impl Flow {
         entry.sent_ms = now_ms;
         (self.is_last_alone, self.must_stay_alone) = (self.inflight == 0, entry.goes_alone);
         entry.step = match qos {
-            QoS::AtMostOnce if entry.ack.is_none() => {
+            QoS::AtMostOnce if !entry.is_awaited() => {
                 self.counts.forwarded += u64::from(entry.is_qos0());
                 return drop(self.finish(at));
             }
@@ -642,6 +722,9 @@ impl Flow {
     }
 
     fn accept(&mut self, at: usize, now_ms: u64) -> Message {
+        if self.begun[at].letter.is_some() {
+            return self.answer(at, Ok(()));
+        }
         self.counts.forwarded += u64::from(self.begun[at].ack.is_some());
         (self.has_accepted, self.has_last_accepted) = (true, true);
         self.end_failures(now_ms);
@@ -657,29 +740,48 @@ impl Flow {
     /// Makes a dead letter of a message that its source keeps until it is acknowledged, and skips any other.
     fn set_aside(&mut self, at: usize, why: Skip, reason: Option<ReasonCode>) {
         let entry = &mut self.begun[at];
-        if entry.ack.is_none() {
+        if entry.ack.is_none() || entry.letter.is_some() {
             return self.skip(at, why);
         }
         entry.step = Step::SetAside;
         let (message, seq) = (entry.message.clone(), Some(entry.seq));
+        let qos2_id = (entry.ack == Some(PUBREC)).then_some(entry.id);
         self.add_letter(Letter {
             why,
             reason,
             message,
             seq,
+            qos2_id,
         });
     }
 
     fn skip(&mut self, at: usize, why: Skip) {
+        if self.begun[at].letter.is_some() {
+            let why = match why {
+                Skip::Undeliverable => "the remote keeps closing at it, or ignores it".to_owned(),
+                _ => format!("the remote's limits still forbid it ({})", why.name()),
+            };
+            return drop(self.answer(at, Err(NotAccepted::Refused(why))));
+        }
         self.counts.skipped[why as usize] += 1;
         self.finish(at);
+    }
+
+    fn answer(&mut self, at: usize, outcome: Result<(), NotAccepted>) -> Message {
+        let entry = &self.begun[at];
+        self.letter_answers.extend(entry.letter.map(|key| Answer {
+            key,
+            was_queued: entry.ack.is_some(),
+            outcome,
+        }));
+        self.finish(at)
     }
 
     fn finish(&mut self, at: usize) -> Message {
         let entry = &mut self.begun[at];
         self.bytes[usize::from(entry.is_qos0())] -= entry.message.size();
         self.qos0_count -= usize::from(entry.is_qos0());
-        entry.step = Step::Done;
+        (entry.step, entry.letter) = (Step::Done, None);
         std::mem::replace(&mut entry.message, Message::placeholder())
     }
 }
@@ -689,19 +791,4 @@ const fn ack_for(qos: QoS) -> u8 {
         QoS::ExactlyOnce => PUBREC,
         _ => PUBACK,
     }
-}
-
-/// Whether an acknowledgement with this reason objects to its message. Any other error is a failure.
-pub(super) const fn is_refusal(reason: ReasonCode) -> bool {
-    matches!(
-        reason,
-        ReasonCode::UNSPECIFIED_ERROR
-            | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
-            | ReasonCode::NOT_AUTHORIZED
-            | ReasonCode::TOPIC_NAME_INVALID
-            | ReasonCode::PACKET_TOO_LARGE
-            | ReasonCode::PAYLOAD_FORMAT_INVALID
-            | ReasonCode::RETAIN_NOT_SUPPORTED
-            | ReasonCode::QOS_NOT_SUPPORTED
-    )
 }

@@ -160,3 +160,18 @@ pub(super) fn describe(reason: ReasonCode, text: Option<&str>) -> String {
         text.unwrap_or_default()
     )
 }
+
+/// Whether an acknowledgement with this reason objects to its message. Any other error is a failure.
+pub(super) const fn is_refusal(reason: ReasonCode) -> bool {
+    matches!(
+        reason,
+        ReasonCode::UNSPECIFIED_ERROR
+            | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
+            | ReasonCode::NOT_AUTHORIZED
+            | ReasonCode::TOPIC_NAME_INVALID
+            | ReasonCode::PACKET_TOO_LARGE
+            | ReasonCode::PAYLOAD_FORMAT_INVALID
+            | ReasonCode::RETAIN_NOT_SUPPORTED
+            | ReasonCode::QOS_NOT_SUPPORTED
+    )
+}

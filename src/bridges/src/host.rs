@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 #[cfg(feature = "full")]
-use corqtt_cluster::Proposer;
+use corqtt_cluster::{Proposer, ProtocolLevel};
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_port::mailbox::Sender;
 use corqtt_shards::{NodeState, Probe};
@@ -22,4 +22,19 @@ pub struct Host {
     /// 0: no limit.
     pub topic_levels_max: AtomicUsize,
     pub dead_letters: Arc<DeadLetters>,
+}
+
+impl Host {
+    pub(super) fn shard_of(&self, client_id: &str) -> Sender<Probe> {
+        self.probes[(self.owner)(client_id)].clone()
+    }
+
+    /// Whether each node that may get a bridge's session knows a retry in it.
+    pub(super) fn may_queue_retries(&self) -> bool {
+        #[cfg(feature = "full")]
+        if let Some(cluster) = &self.cluster {
+            return cluster.protocol_level() >= ProtocolLevel::QUEUED_RETRIES;
+        }
+        true
+    }
 }

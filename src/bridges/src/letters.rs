@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use corqtt_codec::namespace::ALL_TENANTS;
-use corqtt_codec::{Message, QoS, TopicName};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, NewLetter, NoRoom};
+use corqtt_codec::{Message, PacketId, QoS, TopicName};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, InFlight, NewLetter, NoRoom};
 use corqtt_platform::delivery::NotAccepted;
-use corqtt_port::kernel::{boottime_ns, wall_ms};
+use corqtt_port::kernel::{self, boottime_ns, wall_ms};
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use corqtt_shards::outputs::OutputKind;
 use futures_channel::oneshot;
@@ -17,18 +17,19 @@ use futures_util::future::BoxFuture;
 
 use super::flow::{Flow, Letter};
 use super::handshake::describe;
+use super::host::Host;
 use super::status::Skip;
 
 /// A dead letter on its way to the remote again.
 #[derive(Debug)]
 pub(super) struct Resend {
-    pub(super) message: Message,
+    pub(super) letter: DeadLetter,
     /// No operator has asked for it.
     pub(super) is_retry: bool,
     pub(super) reply_to: oneshot::Sender<Result<(), NotAccepted>>,
 }
 
-/// The message of a letter to retry. A bridge's messages expire by the clock of its flows.
+/// The message of a letter. A bridge's messages expire by the clock of its flows.
 pub(super) fn message_of(letter: &DeadLetter) -> Option<Message> {
     let Content::Message {
         topic,
@@ -50,6 +51,13 @@ pub(super) fn message_of(letter: &DeadLetter) -> Option<Message> {
         expires_at_ms: expires_at_ms.map(by_boottime),
         payload: letter.payload.clone().into(),
     })
+}
+
+pub(super) const fn retry_id_of(letter: &DeadLetter) -> Option<u64> {
+    match letter.content {
+        Content::Message { retry_id, .. } => retry_id,
+        _ => None,
+    }
 }
 
 /// Gives a letter that had no rule, and so has its source's topic, the topic that the present rules make of that.
@@ -88,6 +96,21 @@ struct Unstored {
     letter: Letter,
     is_outbound: bool,
     at_ms: u64,
+    tenant: Option<String>,
+    /// 0 unless it is retried at QoS 2.
+    retry_id: u64,
+}
+
+impl Unstored {
+    /// This broker has no rules for a bridge, so it refuses only what a message causes.
+    const fn is_retried(&self) -> bool {
+        self.is_outbound && matches!(self.letter.why, Skip::Refused | Skip::Undeliverable)
+    }
+
+    /// Its packet id, if the local session has it in flight at QoS 2.
+    fn local_id(&self) -> Option<PacketId> {
+        self.letter.qos2_id.filter(|_| self.is_outbound)
+    }
 }
 
 /// Stores one batch at a time.
@@ -95,6 +118,10 @@ pub(super) struct Writer {
     store: Arc<DeadLetters>,
     bridge: Arc<MqttBridgeSettings>,
     source: Arc<str>,
+    /// Of the local session.
+    shard: usize,
+    /// Counts up from a random number, so that the record of accepted retries has few ranges.
+    last_retry_id: u64,
     next: Vec<Unstored>,
     batch: Option<(Vec<Unstored>, Storing)>,
     /// They had no room, and no source has them any more.
@@ -104,10 +131,12 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(store: Arc<DeadLetters>, bridge: Arc<MqttBridgeSettings>) -> Self {
+    pub(super) fn new(host: &Host, bridge: Arc<MqttBridgeSettings>) -> Self {
         Self {
             source: OutputKind::Bridge.output(&bridge.name).into(),
-            store,
+            store: host.dead_letters.clone(),
+            shard: (host.owner)(&bridge.local_id()),
+            last_retry_id: kernel::random().unwrap_or_else(|_| kernel::wall_ns()) >> 1,
             bridge,
             next: Vec::new(),
             batch: None,
@@ -132,19 +161,53 @@ impl Writer {
             self.store.note_acceptance(&self.source);
         }
         for (flow, is_outbound) in [(outbound, true), (inbound, false)] {
-            let letters = flow.take_letters().into_iter();
-            self.next.extend(letters.map(|letter| Unstored {
-                letter,
-                is_outbound,
-                at_ms: wall_ms(),
-            }));
+            for letter in flow.take_letters() {
+                self.add(letter, is_outbound);
+            }
         }
         if self.batch.is_none() && !self.next.is_empty() {
-            let letters = Vec::from_iter(self.next.iter().map(|each| self.describe(each)));
-            let (store, source) = (self.store.clone(), self.source.clone());
-            let storing = async move { store.set_aside(&source, letters).await };
-            self.batch = Some((std::mem::take(&mut self.next), storing.boxed()));
+            self.begin_batch();
         }
+    }
+
+    fn add(&mut self, letter: Letter, is_outbound: bool) {
+        let (topic, qos) = (&letter.message.topic, letter.message.qos);
+        let mut unstored = Unstored {
+            // a message without a rule has its source's topic
+            tenant: match (letter.why, is_outbound) {
+                (Skip::NoRule, true) => self.tenant_of(topic, false),
+                (Skip::NoRule, false) => None,
+                _ => self.tenant_of(topic, is_outbound),
+            },
+            letter,
+            is_outbound,
+            at_ms: wall_ms(),
+            retry_id: 0,
+        };
+        if unstored.is_retried() && qos == QoS::ExactlyOnce {
+            self.last_retry_id += 1;
+            unstored.retry_id = self.last_retry_id;
+        }
+        self.next.push(unstored);
+    }
+
+    /// A QoS 2 message leaves the local session in the commit of its letter, which takes the letters of one list.
+    fn begin_batch(&mut self) {
+        let has_local_ids = |letters: &[Unstored]| letters.iter().any(|of| of.local_id().is_some());
+        let (tenant, is_retried) = (self.next[0].tenant.clone(), self.next[0].is_retried());
+        let takes_all = !has_local_ids(&self.next);
+        let is_due =
+            |of: &mut Unstored| takes_all || of.tenant == tenant && of.is_retried() == is_retried;
+        let batch = Vec::from_iter(self.next.extract_if(.., is_due));
+        let in_flight = has_local_ids(&batch).then(|| InFlight {
+            shard: self.shard,
+            client_id: self.bridge.local_id(),
+            packet_ids: batch.iter().map(Unstored::local_id).collect(),
+        });
+        let letters = Vec::from_iter(batch.iter().map(Self::describe));
+        let (store, source) = (self.store.clone(), self.source.clone());
+        let storing = async move { store.take_over(&source, letters, in_flight).await };
+        self.batch = Some((batch, storing.boxed()));
     }
 
     /// To be called several times a second.
@@ -159,7 +222,7 @@ impl Writer {
         self.next.append(&mut self.held);
     }
 
-    fn describe(&self, unstored: &Unstored) -> NewLetter {
+    fn describe(unstored: &Unstored) -> NewLetter {
         let (Letter { why, message, .. }, is_outbound) = (&unstored.letter, unstored.is_outbound);
         let by_wall = |at_ms: u64| (at_ms + wall_ms()).saturating_sub(boottime_ns() / 1_000_000);
         let letter = DeadLetter {
@@ -175,19 +238,14 @@ impl Writer {
                 retain: message.retain,
                 properties: message.properties.to_vec(),
                 expires_at_ms: message.expires_at_ms.map(by_wall),
+                retry_id: Some(unstored.retry_id).filter(|id| *id > 0),
             },
             payload: message.payload.to_vec(),
         };
         NewLetter {
             letter,
-            // a message without a rule has its source's topic
-            tenant: match (why, is_outbound) {
-                (Skip::NoRule, true) => self.tenant_of(&message.topic, false),
-                (Skip::NoRule, false) => None,
-                _ => self.tenant_of(&message.topic, is_outbound),
-            },
-            // this broker has no rules for a bridge, so it refuses only what a message causes
-            is_retried: is_outbound && matches!(why, Skip::Refused | Skip::Undeliverable),
+            tenant: unstored.tenant.clone(),
+            is_retried: unstored.is_retried(),
         }
     }
 
@@ -246,7 +304,9 @@ impl Writer {
                 false => &mut *inbound,
             };
             match each.letter.seq {
-                _ if at < stored => flow.handle_stored(&each.letter, now_ms),
+                _ if at < stored => {
+                    flow.handle_stored(&each.letter, each.local_id().is_some(), now_ms);
+                }
                 Some(_) => flow.handle_no_room(&each.letter, now_ms),
                 None => self.held.push(each),
             }

@@ -35,6 +35,7 @@ mod removal;
 mod repeats;
 mod requests;
 mod retained;
+mod retried;
 #[cfg(feature = "full")]
 mod sink;
 mod status;
@@ -47,8 +48,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
-use corqtt_codec::Message;
-use corqtt_events::dead_letters::{DeadLetter, Receivers};
+use corqtt_events::dead_letters::{Content, DeadLetter, Receivers};
+use corqtt_events::delivery::Health;
 use corqtt_platform::delivery::NotAccepted;
 use corqtt_port::locks::lock;
 use corqtt_shards::{BridgeRequest, Probe, SessionKind};
@@ -57,6 +58,7 @@ use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
+use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
 pub use self::client::{ClientError, LocalClient};
@@ -87,6 +89,7 @@ const RECONNECT_MAX: Duration = Duration::from_secs(4);
 struct Bridge {
     orders: watch::Sender<Order>,
     report: watch::Sender<BridgeReport>,
+    health: Arc<Health>,
     resends: mpsc::Sender<Resend>,
 }
 
@@ -101,7 +104,7 @@ impl Bridge {
 pub struct MqttBridges {
     host: Arc<Host>,
     /// Starts with the first bridge. The thread ends when the sender is dropped.
-    thread: OnceLock<(Handle, oneshot::Sender<()>)>,
+    thread: OnceLock<(Handle, mpsc::UnboundedSender<Task>)>,
     /// By the client id of the local session.
     by_id: Mutex<BTreeMap<Arc<str>, Bridge>>,
     wanted: Mutex<Wanted>,
@@ -207,7 +210,7 @@ impl MqttBridges {
     /// A client for the program that embeds the broker. It runs on the bridges' thread.
     pub fn local_client(&self) -> anyhow::Result<LocalClient> {
         let (client, task) = LocalClient::new(self.host.clone(), self.is_stopping.subscribe());
-        self.runtime()?.spawn(task);
+        self.thread()?.0.spawn(task);
         Ok(client)
     }
 
@@ -231,7 +234,8 @@ impl MqttBridges {
     pub async fn reports(&self) -> Vec<BridgeReport> {
         let reports = self.all().into_iter().map(|bridge| async move {
             let mut report = bridge.report.borrow().clone();
-            let shard = &self.host.probes[(self.host.owner)(&report.session)];
+            report.add_health(&bridge.health);
+            let shard = &self.host.shard_of(&report.session);
             if let Some(session) = local::describe_session(shard, &report.session).await {
                 report.queued = (session.details.queued + session.details.inflight) as u64;
                 report.queued_bytes = session.queued_bytes as u64;
@@ -248,14 +252,23 @@ impl MqttBridges {
         futures_util::future::join_all(reports).await
     }
 
-    /// Sends a dead letter to the remote of a bridge or sink that this node runs, and waits for the answer.
+    /// Sends a dead letter to the remote of a bridge or sink that this node runs, at QoS 1 and without its expiry.
     ///
     /// # Errors
     /// Why the remote may not have the message.
-    pub async fn resend(&self, source: &str, message: Message) -> Result<(), NotAccepted> {
+    pub async fn resend(&self, source: &str, mut letter: DeadLetter) -> Result<(), NotAccepted> {
+        if let Content::Message {
+            qos,
+            expires_at_ms,
+            retry_id,
+            ..
+        } = &mut letter.content
+        {
+            (*qos, *expires_at_ms, *retry_id) = (1, None, None);
+        }
         // before 5.0, that is how a remote refuses a message
         let closed = "the remote has closed the connection, or has not answered";
-        let answer = self.send(source, message, false).await;
+        let answer = self.send(source, letter, false).await;
         answer.unwrap_or_else(|| Err(NotAccepted::Refused(closed.to_owned())))
     }
 
@@ -269,7 +282,7 @@ impl MqttBridges {
     async fn send(
         &self,
         source: &str,
-        message: Message,
+        letter: DeadLetter,
         is_retry: bool,
     ) -> Option<Result<(), NotAccepted>> {
         let (kind, _) = source.split_once('/').unwrap_or_default();
@@ -285,7 +298,7 @@ impl MqttBridges {
         }
         let (reply_to, answer) = oneshot::channel();
         let resend = Resend {
-            message,
+            letter,
             is_retry,
             reply_to,
         };
@@ -343,10 +356,12 @@ impl MqttBridges {
                 continue;
             }
             let (resend_to, resends) = mpsc::channel(1);
+            let status = Status::new(order, self.host.node_state.outputs());
             let bridge = Bridge {
                 resends: resend_to,
                 orders: watch::Sender::new(order.clone()),
-                report: watch::Sender::default(),
+                report: status.report().clone(),
+                health: status.health().clone(),
             };
             let task = Task {
                 host: self.host.clone(),
@@ -355,9 +370,10 @@ impl MqttBridges {
                 left_open: Vec::new(),
                 identity: None,
                 ceded: None,
-                status: Status::new(order, bridge.report.clone()),
+                status: status.into(),
             };
-            self.runtime()?.spawn(task.run());
+            let started = self.thread()?.1.send(task);
+            started.ok().context("the bridges' thread has ended")?;
             by_id.insert(client_id.clone(), bridge);
         }
         let ordered = by_id.values().cloned().collect();
@@ -381,18 +397,26 @@ impl MqttBridges {
         let _ = runtime.block_on(async { timeout(SETTLE_MAX, settled).await });
     }
 
-    fn runtime(&self) -> anyhow::Result<&Handle> {
-        if let Some((runtime, _)) = self.thread.get() {
-            return Ok(runtime);
+    fn thread(&self) -> anyhow::Result<&(Handle, mpsc::UnboundedSender<Task>)> {
+        if let Some(thread) = self.thread.get() {
+            return Ok(thread);
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .context("no runtime for the bridges")?;
-        let (handle, (alive, dropped)) = (runtime.handle().clone(), oneshot::channel());
-        corqtt_port::threads::spawn("mqtt-bridge", move || runtime.block_on(dropped))
-            .context("no thread for the bridges")?;
-        Ok(&self.thread.get_or_init(|| (handle, alive)).0)
+        let (handle, (tasks, mut new_tasks)) =
+            (runtime.handle().clone(), mpsc::unbounded_channel());
+        // a sink's driver cannot leave its thread
+        let run = move || {
+            LocalSet::new().block_on(&runtime, async {
+                while let Some(task) = new_tasks.recv().await {
+                    spawn_local(Task::run(task));
+                }
+            });
+        };
+        corqtt_port::threads::spawn("mqtt-bridge", run).context("no thread for the bridges")?;
+        Ok(self.thread.get_or_init(|| (handle, tasks)))
     }
 
     fn all(&self) -> Vec<Bridge> {
@@ -407,9 +431,9 @@ impl Receivers for MqttBridges {
         letter: &'a DeadLetter,
     ) -> BoxFuture<'a, Option<Result<(), NotAccepted>>> {
         Box::pin(async move {
-            let message = letters::message_of(letter).filter(|_| self.runs(source))?;
+            let letter = self.runs(source).then(|| letter.clone())?;
             let is_silent = || Err(NotAccepted::Failed("there is no answer".to_owned()));
-            let answer = self.send(source, message, true).await;
+            let answer = self.send(source, letter, true).await;
             Some(answer.unwrap_or_else(is_silent))
         })
     }

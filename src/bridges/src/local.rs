@@ -107,6 +107,12 @@ impl Local {
         self.window.shard.push(Probe::Bridge(request));
     }
 
+    /// See [`BridgeRequest::Retry`].
+    pub(super) fn queue_retry(&self, letter: Vec<u8>) {
+        let request = BridgeRequest::Retry(self.window.client_id.clone(), letter.into());
+        self.window.shard.push(Probe::Bridge(request));
+    }
+
     pub(super) fn change(&mut self, change: &Change, retain_as_published: bool) {
         // the shard answers in order, and does not compare these packet ids
         change.encode(

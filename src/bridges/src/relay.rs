@@ -17,7 +17,7 @@ use corqtt_codec::PacketId;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::BridgeSession;
 
-use self::resending::Unanswered;
+use self::resending::Resends;
 use super::conflicts::Conflicts;
 use super::deadlines::{Awaited, Missed};
 use super::flow::{BYTES_MAX, Blame, Flow, Target};
@@ -98,7 +98,7 @@ pub(super) struct Relay<'a> {
     resync: Resync,
     conflicts: Conflicts,
     letters: letters::Writer,
-    unanswered: Option<Unanswered>,
+    resends: Resends,
     host: Arc<Host>,
     /// The packet id of the local session's latest message.
     message_id: u16,
@@ -141,8 +141,8 @@ impl<'a> Relay<'a> {
             retries: Retries::default(),
             resync: Resync::new(&settings),
             conflicts: Conflicts::new(&settings),
-            letters: letters::Writer::new(host.dead_letters.clone(), settings.clone()),
-            unanswered: None,
+            letters: letters::Writer::new(host, settings.clone()),
+            resends: Resends::default(),
             host: host.clone(),
             left_open,
             settings,
@@ -192,12 +192,10 @@ impl<'a> Relay<'a> {
 
     /// Gives up the remote connection. Returns it, and whether its end counts against one message or request.
     pub(super) fn detach(&mut self, mut blame: Blame, now_ms: u64) -> Option<(Remote, bool)> {
-        let mut remote = self.remote.take()?;
-        let (is_blamed, mut is_counted) = (blame != Blame::Nobody, false);
-        if is_blamed && !remote.requests.is_empty() {
+        let (remote, mut is_counted) = (self.remote.take()?, false);
+        if blame != Blame::Nobody && !remote.requests.is_empty() {
             (is_counted, blame) = (self.blame_request(&remote, now_ms), Blame::Nobody);
         }
-        is_counted |= self.handle_resend_lost(&mut remote, is_blamed);
         is_counted |= self.outbound.flow.handle_target_lost(blame);
         self.inbound.flow.handle_source_lost();
         self.left_open[remote.endpoint] = self.open_ids();
@@ -288,11 +286,14 @@ impl<'a> Relay<'a> {
         if !self.conflicts.are_open() {
             self.subscriptions.forget_differences();
         }
+        self.answer_resends();
         for change in self.subscriptions.take_local_changes() {
             self.local.change(&change, self.settings.retain);
         }
         self.send_inbound(now_ms);
         self.send_outbound(now_ms);
+        // these were not sent, and so need no record
+        self.answer_resends();
         let (outbound, inbound) = (&mut self.outbound.flow, &mut self.inbound.flow);
         self.letters.collect(outbound, inbound);
         Ok(())
@@ -309,6 +310,7 @@ impl<'a> Relay<'a> {
     pub(super) async fn handle_tick(&mut self, now_ms: u64) -> Result<(), Lost> {
         let is_failing = self.outbound.flow.is_failing() || self.inbound.flow.is_failing();
         (self.letters).handle_tick(&mut self.outbound.flow, is_failing);
+        self.tend_resends();
         self.report();
         let reads = self.reads_remote();
         let Some(remote) = &mut self.remote else {
@@ -382,7 +384,6 @@ impl<'a> Relay<'a> {
     }
 
     fn send_outbound(&mut self, now_ms: u64) {
-        self.send_resend(now_ms);
         let Direction {
             mapping,
             flow,
@@ -395,8 +396,7 @@ impl<'a> Relay<'a> {
         {
             let (limits, output) = (&remote.limits, &mut remote.link.output);
             releases.send(limits, now_ms, output, &mut self.local.link.output);
-            // the messages' packet ids must not come round to that of a retry
-            if !self.is_draining && remote.resend.is_none() && !releases.has_own() {
+            if !self.is_draining {
                 let has_seen = |message: &_| {
                     remote
                         .broker_id
@@ -447,7 +447,6 @@ impl<'a> Relay<'a> {
             .flow
             .repeated_ids()
             .chain(self.outbound.releases.ids())
-            .chain(self.unanswered.and_then(|last| last.open_id))
             .collect()
     }
 }

@@ -41,8 +41,6 @@ pub(super) struct Outbound {
     open: VecDeque<Release>,
     bytes: usize,
     has_work: bool,
-    /// The packet id of a dead letter, of which the local session knows nothing.
-    own: Option<PacketId>,
 }
 
 impl Outbound {
@@ -67,17 +65,6 @@ impl Outbound {
             step: Step::Received,
             may_be_complete: false,
         });
-    }
-
-    /// As [`Self::add`], for a dead letter. It is released at once.
-    pub(super) fn add_own(&mut self, id: PacketId, message: Option<Message>) {
-        self.own = Some(id);
-        self.add(id, message);
-        self.handle_pubrel(id);
-    }
-
-    pub(super) const fn has_own(&self) -> bool {
-        self.own.is_some()
     }
 
     /// The packet id of the oldest message for which the remote owes an answer.
@@ -114,9 +101,7 @@ impl Outbound {
             .position(|release| release.id == id && release.step == Step::Releasing);
         if let Some(release) = at.and_then(|at| self.open.remove(at)) {
             self.bytes -= release.message.as_ref().map_or(0, Message::size);
-            if self.own.take_if(|own| *own == id).is_none() {
-                write(PUBCOMP, id, local);
-            }
+            write(PUBCOMP, id, local);
         }
     }
 

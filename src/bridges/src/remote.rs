@@ -10,7 +10,6 @@ use super::deadlines::{Awaited, Deadlines, Missed};
 use super::dial::Dialed;
 use super::flow::Flow;
 use super::handshake::state_message;
-use super::letters::Resend;
 use super::limits::Limits;
 use super::link::Link;
 use super::releases;
@@ -23,14 +22,10 @@ pub(super) struct Remote {
     pub(super) endpoint: usize,
     pub(super) broker_id: Option<String>,
     pub(super) requests: Requests,
-    /// Waits for room in the remote's window.
-    pub(super) resend: Option<Resend>,
     /// The requests that follow CONNACK have been answered.
     pub(super) is_established: bool,
     /// Messages were ignored while this broker had no room. Only a new connection brings them again.
     pub(super) has_gap: bool,
-    /// A dead letter that went at QoS 0, and the number of the ping whose answer confirms it.
-    unconfirmed: Option<(PacketId, u64)>,
     keep_alive_ms: u64,
     ack_order: AckOrder,
     deadlines: Deadlines,
@@ -50,8 +45,6 @@ impl Remote {
             endpoint: dialed.endpoint,
             broker_id: accepted.broker_id,
             requests: Requests::default(),
-            resend: None,
-            unconfirmed: None,
             is_established: false,
             has_gap: false,
             ack_order: AckOrder::default(),
@@ -97,19 +90,6 @@ impl Remote {
         {
             self.requests.add(id, Request::State(topic.to_owned()));
         }
-    }
-
-    /// A dead letter has gone at QoS 0.
-    pub(super) fn confirm_by_ping(&mut self, id: PacketId, flow: &mut Flow) {
-        flow.ping(&mut self.link.output);
-        self.unconfirmed = Some((id, flow.pings().0));
-    }
-
-    pub(super) fn take_confirmed(&mut self, pings_answered: u64) -> Option<Request> {
-        let (id, _) = self
-            .unconfirmed
-            .take_if(|(_, ping)| *ping <= pings_answered)?;
-        self.requests.answer(id)
     }
 
     /// Frees a QoS 2 packet id that no message has any more.

@@ -13,6 +13,11 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 /// A message is recent for this many further ones, well before packet ids that count up wrap around.
 const RECENT_MESSAGES: u64 = 16_384;
 
+/// The same for equal messages.
+pub(super) fn fingerprint(topic: &str, payload: &[u8]) -> u64 {
+    xxh3_64_with_seed(payload, xxh3_64(topic.as_bytes()))
+}
+
 /// The recent QoS 2 messages of one session at the remote.
 #[derive(Debug, Default)]
 pub(super) struct Repeats {
@@ -30,7 +35,7 @@ impl Repeats {
             return false;
         }
         let topic = publish.topic.map_or("", TopicName::as_str);
-        let hash = xxh3_64_with_seed(publish.payload, xxh3_64(topic.as_bytes()));
+        let hash = fingerprint(topic, publish.payload);
         match self.by_id.insert(id, (hash, self.messages)) {
             Some((earlier, number)) if self.messages - number < RECENT_MESSAGES => {
                 self.reuses_ids = !publish.dup || earlier != hash;

@@ -11,7 +11,6 @@ use std::time::Duration;
 use corqtt_codec::PacketId;
 use corqtt_platform::backoff::Backoff;
 
-use super::letters::Resend;
 use super::subscriptions::Change;
 
 /// Each attempt may cost the connection.
@@ -20,41 +19,11 @@ const RETRY: Backoff = Backoff {
     max: Duration::from_secs(300),
 };
 
-/// The packet ids of dead letters at QoS 2, half the range apart.
-pub(super) const RETRY_IDS: [PacketId; 2] = [
-    PacketId(NonZeroU16::new(0x4000).expect("not 0")),
-    PacketId(NonZeroU16::new(0xc000).expect("not 0")),
-];
-
-/// The one of [`RETRY_IDS`] that is farther from the packet id of the latest message.
-pub(super) fn retry_id(message_id: u16) -> PacketId {
-    RETRY_IDS[usize::from(message_id < 0x8000)]
-}
-
-/// Whether neither a recent message nor one of the next has this packet id.
-pub(super) const fn is_far(id: PacketId, message_id: u16) -> bool {
-    id.value()
-        .wrapping_sub(message_id)
-        .cast_signed()
-        .unsigned_abs()
-        >= 0x2000
-}
-
 pub(super) enum Request {
     Change(Change),
     /// With its topic.
     State(String),
     Release,
-    Resend(Box<Resent>),
-}
-
-/// A dead letter that waits for the remote's answer.
-pub(super) struct Resent {
-    pub(super) resend: Resend,
-    /// Its packet id, if it has gone at QoS 2.
-    pub(super) qos2_id: Option<PacketId>,
-    /// No message was in flight beside it.
-    pub(super) is_alone: bool,
 }
 
 impl Request {
@@ -65,7 +34,7 @@ impl Request {
                 filter: subject, ..
             })
             | Self::State(subject) => Some(subject),
-            Self::Release | Self::Resend(_) => None,
+            Self::Release => None,
         }
     }
 }
@@ -92,15 +61,6 @@ impl Requests {
             .any(|(_, request)| request.subject() == Some(subject))
     }
 
-    pub(super) fn take_resent(&mut self) -> Option<Box<Resent>> {
-        let mut resends =
-            (self.open).extract_if(.., |_, (_, request)| matches!(request, Request::Resend(_)));
-        match resends.next()? {
-            (_, (_, Request::Resend(resent))) => Some(resent),
-            _ => None,
-        }
-    }
-
     pub(super) fn answer(&mut self, id: PacketId) -> Option<Request> {
         Some(self.open.remove(&id)?.1)
     }
@@ -110,7 +70,7 @@ impl Requests {
         // a repeated answer must not meet the next request
         let first = message_id.wrapping_add(u16::MAX / 2 + (self.count % 4096) as u16);
         let mut ids = (0..=u16::MAX).filter_map(|offset| PacketId::new(first.wrapping_add(offset)));
-        ids.find(|id| !self.open.contains_key(id) && !RETRY_IDS.contains(id))
+        ids.find(|id| !self.open.contains_key(id))
             .unwrap_or(PacketId(NonZeroU16::MAX))
     }
 

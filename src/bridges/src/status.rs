@@ -1,18 +1,36 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What operators see of a bridge: its state, counters and last error, and the log lines about them.
+//! What operators see of a bridge: its state, counters and problems. Its [`Health`] has the failures, and logs them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use corqtt_events::delivery::{Health, Problem, Wording};
+use corqtt_shards::outputs::Outputs;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::order::Order;
 
-/// How many different errors are remembered, so that none is logged twice.
-const LOGGED_MAX: usize = 32;
+const CAUSE: &str = "connection";
+const OF_BRIDGE: Wording = Wording {
+    key: "bridge",
+    causes: &[CAUSE],
+    fails: "bridge disconnected; messages wait, and it keeps trying",
+    works: "bridge connected",
+    refuses: "a bridge's message is refused, and is kept as a dead letter",
+};
+const OF_SINK: Wording = Wording {
+    key: "sink",
+    causes: &[CAUSE],
+    fails: "sink disconnected; messages wait, and it keeps trying",
+    works: "sink connected",
+    refuses: "a sink's message cannot be written, and is kept as a dead letter; corqtt ctl dead-letters says why",
+};
+/// The most problems of each sort in a report.
+const PROBLEMS_MAX: usize = 32;
 const CHARS_SHOWN: usize = 200;
-/// How long a loss stays a problem, and how long a connection has to last before earlier errors are logged again.
+/// How long a loss stays a problem.
 const RECENT: Duration = Duration::from_secs(60);
 /// So many connections in a row, each shorter than [`STABLE`], are a problem.
 const FLAPS_MAX: u32 = 3;
@@ -200,20 +218,24 @@ impl BridgeReport {
     pub fn source(&self) -> String {
         format!("{}/{}", self.kind.name(), self.name)
     }
+
+    pub(super) fn add_health(&mut self, health: &Health) {
+        self.failures = health.errors().iter().map(|(_, count)| count).sum();
+        let (at_ms, error) = health.last_error().unzip();
+        let at = at_ms.map(|at_ms| SystemTime::UNIX_EPOCH + Duration::from_millis(at_ms));
+        (self.last_error, self.last_error_at) = (error, at.map(rfc3339));
+    }
 }
 
 /// The writing side of a [`BridgeReport`]. The bridge's task owns it.
 pub(super) struct Status {
     name: String,
-    /// [`BridgeKind::name`], for the log.
-    kind: &'static str,
+    wording: &'static Wording,
+    health: Arc<Health>,
     report: watch::Sender<BridgeReport>,
-    logged: VecDeque<String>,
     sampled_at: Instant,
     /// Why the bridge is not connected, or was not last.
     failure: Option<String>,
-    /// The log has a line about a failure, and none yet about the connection after it.
-    owes_line: bool,
     connected_at: Option<Instant>,
     flaps: u32,
     /// What the remote has said on this connection that the operator should act on.
@@ -223,44 +245,59 @@ pub(super) struct Status {
 }
 
 impl Status {
-    pub(super) fn new(order: &Order, report: watch::Sender<BridgeReport>) -> Self {
-        let mut status = Self {
-            name: String::new(),
-            kind: "",
-            report,
-            logged: VecDeque::new(),
+    pub(super) fn new(order: &Order, outputs: &Outputs) -> Self {
+        let (wording, kind, name) = match order {
+            Order::Run(bridge) => (&OF_BRIDGE, BridgeKind::Bridge, &*bridge.name),
+            Order::RunSink(sink) => (&OF_SINK, BridgeKind::Sink, &*sink.name),
+            Order::Remove | Order::Stop => (&OF_BRIDGE, BridgeKind::Bridge, ""),
+        };
+        let report = BridgeReport {
+            name: name.to_owned(),
+            kind,
+            since: rfc3339(SystemTime::now()),
+            session: order.local_id().as_deref().unwrap_or_default().to_owned(),
+            ..BridgeReport::default()
+        };
+        let status = Self {
+            name: name.to_owned(),
+            wording,
+            health: Health::of_session(wording, name, outputs.get(&report.source())).into(),
+            report: watch::Sender::new(report),
             sampled_at: Instant::now(),
             failure: None,
-            owes_line: true,
             connected_at: None,
             flaps: 0,
             notices: Vec::new(),
             losses: BTreeMap::new(),
         };
-        status.report.send_modify(|report| report.since = now());
         status.describe(order);
         status
     }
 
-    pub(super) fn describe(&mut self, order: &Order) {
-        let (kind, name, client_id, address) = match order {
-            Order::Run(bridge) => (
-                BridgeKind::Bridge,
-                &bridge.name,
-                bridge.has_client_id.then_some(&*bridge.client_id),
-                bridge.endpoints[0].to_string(),
-            ),
-            Order::RunSink(sink) => (BridgeKind::Sink, &sink.name, None, sink.address()),
+    pub(super) const fn health(&self) -> &Arc<Health> {
+        &self.health
+    }
+
+    pub(super) const fn report(&self) -> &watch::Sender<BridgeReport> {
+        &self.report
+    }
+
+    pub(super) fn is_standing_by(&self) -> bool {
+        self.report.borrow().state == BridgeState::Standby
+    }
+
+    pub(super) fn describe(&self, order: &Order) {
+        let address = match order {
+            Order::Run(bridge) => {
+                if bridge.has_client_id {
+                    self.set_client_id(&bridge.client_id);
+                }
+                bridge.endpoints[0].to_string()
+            }
+            Order::RunSink(sink) => sink.address(),
             Order::Remove | Order::Stop => return,
         };
-        (self.name, self.kind) = (name.clone(), kind.name());
-        self.report.send_modify(|report| {
-            (report.kind, report.name, report.address) = (kind, name.clone(), address);
-            if let Some(client_id) = client_id {
-                report.client_id = client_id.to_owned();
-            }
-            report.session = order.local_id().as_deref().unwrap_or_default().to_owned();
-        });
+        self.report.send_modify(|report| report.address = address);
     }
 
     /// A generated id is known only once the local session is open.
@@ -278,8 +315,8 @@ impl Status {
     }
 
     pub(super) fn connected(&mut self, address: String) {
-        if std::mem::take(&mut self.owes_line) || self.flaps < FLAPS_MAX {
-            log::info!((self.kind) = self.name, address = address; "{} connected", self.kind);
+        if self.health.recover(0) || self.flaps < FLAPS_MAX {
+            log::info!((self.wording.key) = self.name, address = address; "{}", self.wording.works);
         }
         self.connected_at = Some(Instant::now());
         self.set_problems(Vec::new());
@@ -292,23 +329,23 @@ impl Status {
 
     /// An attempt has failed, or the connection is lost.
     pub(super) fn failed(&mut self, error: String) {
-        self.report.send_modify(|report| report.failures += 1);
+        let problem = Problem {
+            cause: CAUSE,
+            symptom: error.clone(),
+            error: error.clone(),
+        };
+        self.health.handle_failure(0, problem);
         self.enter(BridgeState::Disconnected);
         self.notices.clear();
         if let Some(lasted) = self.connected_at.take().map(|at| at.elapsed()) {
             self.flaps = if lasted < STABLE { self.flaps + 1 } else { 0 };
-            if lasted >= RECENT {
-                self.logged.clear();
-            }
         }
-        self.owes_line |= !self.logged.contains(&error);
-        self.failure = Some(error.clone());
-        self.log_once("disconnected; messages wait, and it keeps trying", error);
+        self.failure = Some(error);
         self.set_problems(Vec::new());
     }
 
     /// The bridge should run on this node, but cannot.
-    pub(super) fn blocked(&mut self, error: String) {
+    pub(super) fn blocked(&self, error: String) {
         self.report
             .send_modify(|report| report.problems = vec![error.clone()]);
         self.warn(error);
@@ -322,10 +359,11 @@ impl Status {
 
     /// This node no longer runs the bridge.
     pub(super) fn stopped(&mut self, cause: &str) {
-        (self.failure, self.connected_at, self.flaps, self.owes_line) = (None, None, 0, true);
+        (self.failure, self.connected_at, self.flaps) = (None, None, 0);
         self.notices.clear();
-        self.logged.clear();
-        log::info!((self.kind) = self.name, cause = cause; "{} stopped on this node", self.kind);
+        self.health.restart();
+        let kind = self.wording.key;
+        log::info!((kind) = self.name, cause = cause; "{kind} stopped on this node");
         self.enter(BridgeState::Standby);
         self.report.send_modify(|report| {
             report.problems.clear();
@@ -334,13 +372,13 @@ impl Status {
     }
 
     /// Something is wrong, but the state stays.
-    pub(super) fn warn(&mut self, error: String) {
-        self.log_once("has a problem", error);
+    pub(super) fn warn(&self, error: String) {
+        self.health.warn(error);
     }
 
     /// A problem that lasts as long as the connection.
     pub(super) fn notice(&mut self, problem: String) {
-        if !self.notices.contains(&problem) && self.notices.len() < LOGGED_MAX {
+        if !self.notices.contains(&problem) && self.notices.len() < PROBLEMS_MAX {
             self.notices.push(problem.clone());
         }
         self.warn(problem);
@@ -353,9 +391,9 @@ impl Status {
 
     /// Publishes all problems. `present` are those that the relay sees now.
     pub(super) fn set_problems(&mut self, mut present: Vec<String>) {
-        present.truncate(LOGGED_MAX / 2);
+        present.truncate(PROBLEMS_MAX / 2);
         for problem in &present {
-            if !self.logged.contains(problem) {
+            if !self.report.borrow().problems.contains(problem) {
                 self.warn(problem.clone());
             }
         }
@@ -443,7 +481,7 @@ impl Status {
     }
 
     fn lost(&mut self, problem: String) {
-        if self.losses.len() < LOGGED_MAX || self.losses.contains_key(&problem) {
+        if self.losses.len() < PROBLEMS_MAX || self.losses.contains_key(&problem) {
             self.losses.insert(problem.clone(), Instant::now());
         }
         self.warn(problem);
@@ -452,19 +490,8 @@ impl Status {
     fn enter(&self, state: BridgeState) {
         self.report.send_modify(|report| {
             if std::mem::replace(&mut report.state, state) != state {
-                report.since = now();
+                report.since = rfc3339(SystemTime::now());
             }
-        });
-    }
-
-    fn log_once(&mut self, line: &str, error: String) {
-        if !self.logged.contains(&error) {
-            log::warn!((self.kind) = self.name, error = error; "{} {line}", self.kind);
-            self.logged.truncate(LOGGED_MAX - 1);
-            self.logged.push_front(error.clone());
-        }
-        self.report.send_modify(|report| {
-            (report.last_error, report.last_error_at) = (Some(error), Some(now()))
         });
     }
 }
@@ -475,8 +502,8 @@ pub(super) fn no_room(receiver: &str) -> String {
     )
 }
 
-fn now() -> String {
-    humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
+fn rfc3339(at: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(at).to_string()
 }
 
 #[cfg(test)]
@@ -485,8 +512,8 @@ mod tests {
 
     #[test]
     fn a_connection_ends_the_problem_of_having_none() {
-        let (sender, report) = watch::channel(BridgeReport::default());
-        let mut status = Status::new(&Order::Stop, sender);
+        let mut status = Status::new(&Order::Stop, &Outputs::new(""));
+        let report = status.report().subscribe();
         status.set_problems(Vec::new());
         assert_eq!(report.borrow().problems, ["it is not connected yet"]);
         status.connected("hub:1883".to_owned());

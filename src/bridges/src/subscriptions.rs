@@ -17,6 +17,7 @@ use corqtt_shards::RECORD_PREFIX;
 
 use super::conflicts::Difference;
 use super::identity::Identity;
+use super::retried::Retried;
 
 /// The record that the remote has yet to get the retained messages again.
 const OWES_RETAINED: &str = "$SYS/bridge/retained";
@@ -102,6 +103,7 @@ pub(super) struct Subscriptions {
     prefers_v5: bool,
     owes_retained: bool,
     differences: BTreeMap<String, QoS>,
+    retried: Retried,
     local_changes: Vec<Change>,
 }
 
@@ -123,6 +125,8 @@ impl Subscriptions {
             .extract_if(.., |record, _| record.starts_with(DIFFERS))
             .collect();
         let owes_retained = plain.remove(OWES_RETAINED).is_some();
+        let mut retried = Retried::default();
+        plain.retain(|filter, _| !retried.restore(filter));
         let wanted = wanted(&settings.outbound, local_qos_max(settings));
         let id_record = identity.record();
         plain.remove(&id_record);
@@ -160,6 +164,7 @@ impl Subscriptions {
             prefers_v5,
             owes_retained,
             differences,
+            retried,
             local_changes,
         }
     }
@@ -259,6 +264,19 @@ impl Subscriptions {
         while let Some((record, _)) = self.differences.pop_first() {
             self.local_changes.push(Change::new(record, None));
         }
+    }
+
+    /// Whether the remote has accepted the dead letter with this retry id.
+    pub(super) fn has_retried(&self, id: u64) -> bool {
+        self.retried.contains(id)
+    }
+
+    pub(super) fn record_retried(&mut self, id: u64) {
+        let (added, removed) = self.retried.insert(id);
+        let removed = removed.into_iter().map(|record| Change::new(record, None));
+        let added = Change::new(added, Some(QoS::AtMostOnce));
+        self.local_changes
+            .extend([added].into_iter().chain(removed));
     }
 
     pub(super) fn send_retained_again(&mut self, settings: &MqttBridgeSettings) {

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The life of one bridge or sink on one node: standing by, and running while the node has its session.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +23,6 @@ use super::local::Local;
 use super::order::Order;
 use super::placement::Placement;
 use super::relay::{LeftOpen, Relay};
-#[cfg(feature = "full")]
-use super::sink::SinkDriver;
 use super::status::Status;
 
 const STANDBY_POLL: Duration = Duration::from_millis(100);
@@ -42,7 +41,7 @@ pub(super) struct Task {
     pub(super) host: Arc<Host>,
     pub(super) orders: watch::Receiver<Order>,
     pub(super) resends: mpsc::Receiver<Resend>,
-    pub(super) status: Status,
+    pub(super) status: RefCell<Status>,
     /// Of the last relay. If its session has been ended, only the next relay can release these at the remote.
     pub(super) left_open: LeftOpen,
     /// Of the last local session. The next one takes it over if that session has been ended.
@@ -82,9 +81,9 @@ impl Task {
         loop {
             let order = self.orders.borrow_and_update().clone();
             let Some(client_id) = order.local_id() else {
-                return self.status.settle();
+                return self.status.get_mut().settle();
             };
-            self.status.describe(&order);
+            self.status.get_mut().describe(&order);
             let placement = Placement {
                 host: self.host.clone(),
                 client_id,
@@ -101,7 +100,7 @@ impl Task {
                 (None, _) => {}
                 (Some(_), None) => {
                     vacant_since = None;
-                    self.status.stand_by();
+                    self.status.get_mut().stand_by();
                 }
                 (Some(broker_id), Some(mut delay)) => {
                     // the holder needs no hand-over
@@ -119,69 +118,41 @@ impl Task {
         }
     }
 
-    /// Runs for one local connection, and returns the pause before the next.
+    /// Runs while this node has the session, and returns the pause before the next attempt.
     async fn serve(&mut self, order: Order, placement: Placement, broker_id: String) -> Duration {
-        let opened = match &order {
-            Order::Run(bridge) => self.open_for_bridge(bridge, &broker_id).await,
-            // a sink's topic lies in a namespace
-            _ => self.open(placement.client_id.clone(), None, true).await,
-        };
-        let (local, session) = match opened {
-            Ok(connected) => connected,
-            Err(error) => {
-                self.status
-                    .blocked(format!("cannot open its local session yet: {error:#}"));
-                self.status.settle();
-                return LOCAL_PAUSE;
-            }
-        };
-        self.status.connecting();
         let began = Instant::now();
-        let ended = match (order, self.identity.clone()) {
-            (Order::Run(settings), Some(identity)) => {
-                self.run_bridge(&settings, identity, (local, session), placement, broker_id)
-                    .await
-            }
+        let ended = match order {
+            Order::Run(bridge) => self.run_bridge(&bridge, placement, broker_id).await,
             #[cfg(feature = "full")]
-            (Order::RunSink(settings), _) => {
-                let mut sink = SinkDriver::new(settings, &mut self.status, local, placement);
-                match sink.run(&mut self.orders, &mut self.resends).await {
-                    Ok(order) => {
-                        sink.close(&order).await;
-                        Ok(())
-                    }
-                    Err(why) => Err(why),
-                }
+            Order::RunSink(sink) => {
+                let inputs = (&mut self.orders, &mut self.resends);
+                super::sink::run(&sink, &placement, &self.status, inputs).await
             }
             _ => Ok(()),
         };
+        let status = self.status.get_mut();
         match ended {
             Ok(()) => Duration::ZERO,
+            Err(why) if status.is_standing_by() => {
+                status.blocked(format!("cannot open its local session yet: {why}"));
+                status.settle();
+                LOCAL_PAUSE
+            }
             Err(why) => {
-                self.status.stopped(&why);
+                status.stopped(&why);
                 // a session that was ended collects nothing until it is opened again
                 LOCAL_PAUSE.saturating_sub(began.elapsed())
             }
         }
     }
 
-    fn open<'a>(
-        &self,
-        client_id: Arc<str>,
-        state_topic: Option<&'a str>,
-        sees_tenants: bool,
-    ) -> impl Future<Output = anyhow::Result<(Local, BridgeSession)>> + use<'a> {
-        let shard = self.host.probes[(self.host.owner)(&client_id)].clone();
-        Local::connect(client_id, state_topic, sees_tenants, shard)
-    }
-
-    /// Also sets `identity`. The will names the client id, which only the open session tells, so a wrong guess costs a second
+    /// The will names the client id, which only the open session tells, so a wrong guess costs a second
     /// connection.
     async fn open_for_bridge(
         &mut self,
         bridge: &MqttBridgeSettings,
         broker_id: &str,
-    ) -> anyhow::Result<(Local, BridgeSession)> {
+    ) -> anyhow::Result<(Identity, Local, BridgeSession)> {
         let site_id = self.host.site_id.as_deref().unwrap_or(broker_id);
         // a bridge that has had a client-id no longer needs the id that all sites once shared
         let last = (self.identity.clone())
@@ -189,36 +160,34 @@ impl Task {
         let mut expected = last.unwrap_or_else(|| Identity::generate(site_id, &bridge.name));
         loop {
             let state_topic = expected.apply(bridge).state_topic;
-            let (mut local, session) = self
-                .open(
-                    bridge.local_id(),
-                    state_topic.as_deref(),
-                    bridge.sees_tenants,
-                )
-                .await?;
+            let (client_id, will) = (bridge.local_id(), state_topic.as_deref());
+            let shard = self.host.shard_of(&client_id);
+            let (mut local, session) =
+                Local::connect(client_id, will, bridge.sees_tenants, shard).await?;
             let recorded = Identity::of_session(&session.subscriptions, bridge);
             expected =
                 (recorded.filter(|own| Some(own) != self.ceded.as_ref())).unwrap_or(expected);
             if expected.apply(bridge).state_topic == state_topic {
-                self.identity = Some(expected);
-                return Ok((local, session));
+                self.identity = Some(expected.clone());
+                return Ok((expected, local, session));
             }
             local.link.send(&disconnect());
             let _ = timeout(LOCAL_PAUSE, local.link.linger()).await;
         }
     }
 
-    /// The error says why the local connection was lost.
+    /// The error says why the node does not have the session.
     async fn run_bridge(
         &mut self,
         configured: &MqttBridgeSettings,
-        identity: Identity,
-        (local, session): (Local, BridgeSession),
         placement: Placement,
         broker_id: String,
     ) -> Result<(), String> {
-        let settings = Arc::new(identity.apply(configured));
-        self.status.set_client_id(&settings.client_id);
+        let opened = self.open_for_bridge(configured, &broker_id).await;
+        let (identity, local, session) = opened.map_err(|error| format!("{error:#}"))?;
+        let (settings, status) = (Arc::new(identity.apply(configured)), self.status.get_mut());
+        status.connecting();
+        status.set_client_id(&settings.client_id);
         if local.has_session {
             self.left_open.clear();
         }
@@ -234,7 +203,7 @@ impl Task {
         };
         let relay = Relay::new(
             (settings, &identity),
-            &mut self.status,
+            status,
             (local, session),
             &dialer.broker_id,
             &dialer.placement,

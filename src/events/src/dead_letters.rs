@@ -27,12 +27,10 @@ use tokio::sync::{RwLock, watch};
 
 use crate::lists::{ALL, Lists, Value};
 use crate::migration::ListsFile;
+pub use crate::spools::InFlight;
 use crate::spools::Spools;
 use crate::throttle::Throttle;
 
-/// The reason for a message or event that waited while the `tenant` of its receiver was changed.
-pub const OTHER_TENANT: &str =
-    "the receiver is now another tenant's; give it its former tenant to send this";
 const STORE_FULL: &str = "the store takes nothing now";
 /// How long a start waits for the letters of an earlier release.
 const MIGRATION_MAX: Duration = Duration::from_secs(5);
@@ -253,6 +251,20 @@ impl DeadLetters {
     /// # Errors
     /// Some have no room.
     pub async fn set_aside(&self, source: &str, letters: Vec<NewLetter>) -> Result<(), NoRoom> {
+        self.take_over(source, letters, None).await
+    }
+
+    /// As [`Self::set_aside`]. The messages `in_flight` leave their session in the commit of their letters, which must then have
+    /// the same `tenant` and `is_retried`.
+    ///
+    /// # Errors
+    /// Some have no room.
+    pub async fn take_over(
+        &self,
+        source: &str,
+        letters: Vec<NewLetter>,
+        in_flight: Option<InFlight>,
+    ) -> Result<(), NoRoom> {
         let Some(first) = letters.first().map(|first| self.list_for(source, first)) else {
             return Ok(());
         };
@@ -269,7 +281,11 @@ impl DeadLetters {
             room.bytes += bytes;
             values.push((self.list_for(source, letter), value));
         }
-        let is_store_full = self.lists.append(&values).await.is_err();
+        let appended = match in_flight {
+            Some(in_flight) => self.lists.take_over(&values, in_flight).await,
+            None => self.lists.append(&values).await,
+        };
+        let is_store_full = appended.is_err();
         self.record_outcome(is_store_full);
         if room.drops() {
             // letters above a lowered limit stay, so no more go than the new ones need
@@ -585,6 +601,8 @@ impl DeadLetters {
         for list in &lists {
             self.lists.remove_each(list, accepted).await?;
         }
+        // a sink or a bridge knows only its latest retries as repeats
+        anyhow::ensure!(accepted.is_empty() || self.lists.commit().await, STORE_FULL);
         if refused.is_empty() {
             return Ok(());
         }

@@ -30,7 +30,7 @@ const FAILURES: Backoff = Backoff {
 };
 /// How often a source with such messages is looked at.
 const PERIOD: Duration = Duration::from_millis(200);
-/// The letters of one commit. A crash repeats them, and a sink remembers the ids of twice as many.
+/// The letters of one commit. A crash offers them again, so a sink and a bridge remember the ids of at least twice as many.
 const PAGE: u64 = 64;
 
 pub(crate) fn start(letters: Arc<DeadLetters>) -> io::Result<()> {

@@ -40,7 +40,7 @@ struct HookExporter<'a> {
     reader: &'a Reader,
 }
 
-impl Exporter for HookExporter<'_> {
+impl Exporter<Loan> for HookExporter<'_> {
     fn loan_bytes(&self) -> usize {
         LOAN_BYTES
     }

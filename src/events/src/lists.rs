@@ -16,7 +16,7 @@ use corqtt_shards::outputs::{Lane, Layout, Output, Size, Spool, list_message};
 use futures_util::future::try_join_all;
 use tokio::sync::Mutex;
 
-use crate::spools::{NotStored, Spools};
+use crate::spools::{InFlight, NotStored, Spools};
 
 pub(crate) const ALL: RangeInclusive<u64> = 0..=u64::MAX;
 /// One step of a removal reads this much.
@@ -93,6 +93,30 @@ impl Lists {
 
     /// Appends each value to its list, and returns when all are durable. After an error some lists may have theirs.
     pub(crate) async fn append(&self, values: &[(String, Vec<u8>)]) -> Result<(), NotStored> {
+        let numbered = (self.take_ids(values)..).zip(values);
+        let numbered = Vec::from_iter(numbered.map(|(id, (list, value))| (&**list, id, &**value)));
+        self.insert(numbered).await
+    }
+
+    /// As [`Self::append`], for values of one list that replace the first messages `in_flight`.
+    pub(crate) async fn take_over(
+        &self,
+        values: &[(String, Vec<u8>)],
+        mut in_flight: InFlight,
+    ) -> Result<(), NotStored> {
+        let Some((list, _)) = values.first() else {
+            return Ok(());
+        };
+        in_flight.packet_ids.truncate(values.len());
+        let messages = Vec::from_iter(values.iter().map(|(_, value)| list_message(value)));
+        let messages = Vec::from_iter((self.take_ids(values)..).zip(messages));
+        let (spools, lane) = (&self.spools, Lane::new(Layout::List, list));
+        let taken = spools.take_over(&self.output, lane, messages, in_flight);
+        taken.await
+    }
+
+    /// Returns the first of the values' ids.
+    fn take_ids(&self, values: &[(String, Vec<u8>)]) -> u64 {
         let lists = BTreeMap::from_iter(values.iter().map(|(list, _)| (list, ())));
         let known = lists
             .keys()
@@ -100,14 +124,7 @@ impl Lists {
             .map(|spool| spool.last_seq);
         self.last_id
             .fetch_max(known.fold(wall_ns() / 1000, u64::max), Relaxed);
-        let first_id = self.last_id.fetch_add(values.len() as u64, Relaxed) + 1;
-        self.insert(
-            (first_id..)
-                .zip(values)
-                .map(|(id, (list, value))| (&**list, id, &**value))
-                .collect(),
-        )
-        .await
+        self.last_id.fetch_add(values.len() as u64, Relaxed) + 1
     }
 
     /// Appends values of another list, which ascend. They keep their ids unless the list has later ones.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_codec::Message;
+use corqtt_codec::{Message, PacketId};
 use corqtt_port::mailbox::Sender;
 use corqtt_shards::outputs::{Lane, Output, Outputs, Spool};
 use corqtt_shards::{Outcome, Probe, ReplyTo, SpoolRequest};
@@ -19,6 +19,15 @@ pub(crate) type Numbered = (u64, Arc<Message>);
 /// The store has no room, or the shard has ended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NotStored;
+
+/// QoS 2 messages that a bridge's session has in flight.
+#[derive(Debug)]
+pub struct InFlight {
+    pub shard: usize,
+    pub client_id: Arc<str>,
+    /// For each dead letter; `None` if its message has another QoS.
+    pub packet_ids: Vec<Option<PacketId>>,
+}
 
 #[derive(Debug)]
 pub struct Spools {
@@ -48,8 +57,37 @@ impl Spools {
         messages: Vec<(u64, Message)>,
     ) -> Result<(), NotStored> {
         let shard = xxh3_64(lane.name.as_bytes()) as usize % self.probes.len();
-        let append = |to| Probe::Spool(SpoolRequest::Append(output.clone(), lane, messages, to));
-        match self.ask(shard, append).await {
+        let append = |to| SpoolRequest::Append(output.clone(), lane, messages, to);
+        self.store(shard, append).await
+    }
+
+    /// See [`SpoolRequest::TakeOver`].
+    pub(crate) async fn take_over(
+        &self,
+        output: &Arc<Output>,
+        lane: Lane,
+        messages: Vec<(u64, Message)>,
+        in_flight: InFlight,
+    ) -> Result<(), NotStored> {
+        let claim = |to| SpoolRequest::Append(output.clone(), lane.clone(), Vec::new(), to);
+        self.store(in_flight.shard, claim).await?;
+        let take_over = |reply_to| SpoolRequest::TakeOver {
+            output: output.clone(),
+            lane,
+            messages,
+            client_id: in_flight.client_id,
+            packet_ids: in_flight.packet_ids.into_iter().flatten().collect(),
+            reply_to,
+        };
+        self.store(in_flight.shard, take_over).await
+    }
+
+    async fn store(
+        &self,
+        shard: usize,
+        request: impl FnOnce(ReplyTo<Outcome>) -> SpoolRequest,
+    ) -> Result<(), NotStored> {
+        match self.ask(shard, |to| Probe::Spool(request(to))).await {
             Some(Outcome::Done) => Ok(()),
             _ => Err(NotStored),
         }

@@ -59,7 +59,7 @@ struct Topics<'a> {
     cut_off_at: Cell<Option<Instant>>,
 }
 
-impl Exporter for Topics<'_> {
+impl Exporter<Loan> for Topics<'_> {
     fn loan_bytes(&self) -> usize {
         LOAN_BYTES
     }

@@ -12,14 +12,14 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
-use corqtt_platform::delivery::NotAccepted;
+use corqtt_platform::delivery::{NotAccepted, OTHER_TENANT};
 use corqtt_port::kernel::{wall_ms, wall_ns};
 use corqtt_port::locks::lock;
 use serde_json::json;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::dead_letters::{DeadLetters, OTHER_TENANT};
+use crate::dead_letters::DeadLetters;
 use crate::delivery::{BufferFile, Driver, Health, Metrics, Options, Orders, Reader, Sender};
 use crate::lists::Lists;
 use crate::spools::Spools;

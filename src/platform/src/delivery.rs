@@ -9,7 +9,48 @@ use std::time::{Duration, SystemTime};
 pub use self::bisection::Bisection;
 pub use self::size::SizeLimit;
 
+/// The reason for a message or event that waited while the `tenant` of its receiver was changed.
+pub const OTHER_TENANT: &str =
+    "the receiver is now another tenant's; give it its former tenant to send this";
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+
+/// The answer to the first `count` messages of the batch with the index `batch`.
+#[derive(Debug)]
+pub struct Reply<F> {
+    pub batch: usize,
+    pub count: usize,
+    pub answer: Result<(), NotAccepted<F>>,
+    /// With a refusal: the index of the message that it seems to name.
+    pub culprit: Option<usize>,
+    /// With an acceptance: how many of the messages the receiver has stored. The others were of no use to it, or are `unsendable`.
+    pub stored: usize,
+    /// With an acceptance: the ascending indices of the messages that could not be encoded, and why.
+    pub unsendable: Vec<(usize, String)>,
+}
+
+impl<F> Reply<F> {
+    pub const fn new(batch: usize, count: usize, answer: Result<(), NotAccepted<F>>) -> Self {
+        Self {
+            batch,
+            count,
+            answer,
+            culprit: None,
+            stored: count,
+            unsendable: Vec::new(),
+        }
+    }
+
+    pub fn map_failure<G>(self, convert: impl FnOnce(F) -> G) -> Reply<G> {
+        Reply {
+            batch: self.batch,
+            count: self.count,
+            answer: self.answer.map_err(|answer| answer.map_failure(convert)),
+            culprit: self.culprit,
+            stored: self.stored,
+            unsendable: self.unsendable,
+        }
+    }
+}
 
 /// The answers of a receiver other than an acceptance.
 #[derive(Clone, Debug, PartialEq, Eq)]

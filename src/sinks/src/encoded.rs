@@ -1,96 +1,103 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The messages of a batch that give rows or points, and what the database's answers make of them.
+//! What the messages of one request have given, and the reply that the database's answer makes of that.
 
-use std::ops::Range;
+use corqtt_platform::delivery::{NotAccepted, OTHER_TENANT, Reply};
+use corqtt_settings::sources::EVERY_TENANT;
+use corqtt_shards::sinks::{SinkCopy, Stamped};
 
-use corqtt_port::kernel::wall_ms;
+use crate::Failure;
 
-use crate::{Entry, Refusal, Staged};
+/// What the accepted requests of a batch come to, in messages.
+#[derive(Debug, Default)]
+pub struct Written {
+    pub stored: u64,
+    /// They give no row or point.
+    pub unselected: u64,
+    /// The database had them before.
+    pub repeats: u64,
+    /// An upsert has stored no row of them.
+    pub ignored: u64,
+    /// The server has refused a request of several messages for its size.
+    pub is_too_large: bool,
+}
 
-/// A message is named by its position among those that are encoded.
+/// A message is named by its position in the request.
+#[derive(Default)]
 pub(crate) struct Encoded {
-    /// Of each message: where it ends in the encoder's output, and the index of its entry.
-    ends: Vec<(usize, usize)>,
-    bytes_max: usize,
-    pub(crate) staged: Staged,
+    /// How many messages were looked at.
+    count: usize,
+    /// Those that have given rows or points.
+    sent: Vec<usize>,
+    unsendable: Vec<(usize, String)>,
+    repeats: u64,
 }
 
 impl Encoded {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        Self {
-            ends: Vec::new(),
-            bytes_max,
-            staged: Staged::default(),
+    pub(crate) const fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(crate) const fn sent_count(&self) -> usize {
+        self.sent.len()
+    }
+
+    /// Takes the number of rows that the next message has given. Returns whether they are to be sent.
+    pub(crate) fn add(&mut self, rows: Result<usize, String>) -> bool {
+        let is_sent = matches!(rows, Ok(1..));
+        self.sent.extend(is_sent.then_some(self.count));
+        self.unsendable
+            .extend(rows.err().map(|why| (self.count, why)));
+        self.count += 1;
+        is_sent
+    }
+
+    pub(crate) const fn add_repeat(&mut self) {
+        self.count += 1;
+        self.repeats += 1;
+    }
+
+    /// An upsert has stored nothing of `ignored` messages.
+    pub(crate) fn accepted(
+        self,
+        batch: usize,
+        ignored: usize,
+        written: &mut Written,
+    ) -> Reply<Failure> {
+        let stored = self.sent.len() - ignored;
+        written.stored += stored as u64;
+        written.ignored += ignored as u64;
+        written.repeats += self.repeats;
+        written.unselected +=
+            (self.count - self.sent.len() - self.unsendable.len()) as u64 - self.repeats;
+        Reply {
+            stored,
+            unsendable: self.unsendable,
+            ..Reply::new(batch, self.count, Ok(()))
         }
     }
 
-    pub(crate) const fn len(&self) -> usize {
-        self.ends.len()
-    }
-
-    /// `None` also if the output is full.
-    pub(crate) fn next_entry<'a>(&mut self, batch: &'a [Entry]) -> Option<&'a Entry> {
-        let is_full = self
-            .ends
-            .last()
-            .is_some_and(|(end, _)| *end >= self.bytes_max);
-        let entry = batch.get(self.staged.taken).filter(|_| !is_full)?;
-        self.staged.taken += 1;
-        Some(entry)
-    }
-
-    /// Takes the number of rows that the last entry has given, and their `end`. Returns whether they are to be sent.
-    pub(crate) fn add(&mut self, rows: Result<usize, String>, end: usize) -> bool {
-        let (index, before) = (self.staged.taken - 1, self.len());
-        match rows {
-            Ok(0) => self.staged.unselected += 1,
-            Ok(_) => {
-                self.ends.push((end, index));
-                self.staged.written += 1;
-            }
-            Err(reason) => self.staged.refused.push(Refusal {
-                index,
-                reason,
-                at_ms: None,
-            }),
-        }
-        self.len() > before
-    }
-
-    pub(crate) fn entry_index(&self, at: usize) -> usize {
-        self.ends[at].1
-    }
-
-    /// Where these messages are in the encoder's output.
-    pub(crate) fn range(&self, messages: Range<usize>) -> Range<usize> {
-        let start = |at: usize| at.checked_sub(1).map_or(0, |before| self.ends[before].0);
-        start(messages.start)..start(messages.end)
-    }
-
-    /// The database has accepted so many messages, of which an upsert has stored nothing of `ignored`.
-    pub(crate) fn handle_acceptance(&mut self, messages: u64, ignored: u64) {
-        self.staged.written -= ignored;
-        self.staged.ignored += ignored;
-        if ignored < messages {
-            self.staged.accepted_ms = Some(wall_ms());
+    /// `named` is an index among the messages that were sent.
+    pub(crate) fn refused(
+        &self,
+        batch: usize,
+        why: String,
+        named: Option<usize>,
+    ) -> Reply<Failure> {
+        Reply {
+            culprit: named.and_then(|at| self.sent.get(at).copied()),
+            ..Reply::new(batch, self.count, Err(NotAccepted::Refused(why)))
         }
     }
+}
 
-    /// The database has refused this message alone.
-    pub(crate) fn handle_refusal(&mut self, at: usize, reason: String) {
-        self.staged.written -= 1;
-        self.staged.refused.push(Refusal {
-            index: self.entry_index(at),
-            reason,
-            at_ms: Some(wall_ms()),
-        });
-    }
-
-    pub(crate) fn into_staged(self) -> Staged {
-        let mut staged = self.staged;
-        staged.refused.sort_by_key(|refusal| refusal.index);
-        // one message that is too large by itself says nothing about the size of a batch
-        staged.is_too_large &= staged.written + staged.ignored == self.ends.len() as u64;
-        staged
+/// The stamp of a message for a sink of this `tenant`, which may have changed since the message was queued.
+pub(crate) fn stamp_for<'a>(
+    tenant: Option<&str>,
+    copy: &'a SinkCopy,
+) -> Result<Stamped<'a>, String> {
+    match Stamped::read(copy.properties()) {
+        None => Err("its stamp has an unknown format; upgrade all nodes".to_owned()),
+        Some(stamp) if tenant == Some(EVERY_TENANT) || stamp.tenant == tenant => Ok(stamp),
+        Some(_) => Err(OTHER_TENANT.to_owned()),
     }
 }

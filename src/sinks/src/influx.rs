@@ -3,33 +3,27 @@
 
 pub(crate) mod line;
 mod passed_on;
+mod posts;
 mod syntax;
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow};
 use corqtt_platform::delivery::retry_after;
 use corqtt_settings::side_file::{padding_hint, read_secret};
-use corqtt_settings::sinks::{InfluxTarget, Selection, SinkSettings, Source};
+use corqtt_settings::sinks::{InfluxTarget, Selection, SinkSettings};
 use corqtt_tls as tls;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use jiff::tz::TimeZone;
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::{Client, StatusCode, redirect};
 
-use self::line::Points;
-use crate::encoded::Encoded;
-use crate::{Entry, Failure, Staged, identity, not_now, shown, zone};
+pub(crate) use self::posts::Posts;
+use crate::{Failure, identity, not_now, shown, zone};
 
-/// A line can be hundreds of times as long as its payload.
-const TEXT_BYTES_MAX: usize = 8 << 20;
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// The statuses that InfluxDB's API gives to malformed, conflicting or too many points. Any other is a failure.
 const REFUSALS: [u16; 3] = [400, 413, 422];
-/// InfluxDB 3 accepts requests only once a second, so the halves of a refused batch go side by side.
-const REQUESTS_MAX: usize = 32;
 /// Below the keep-alive time of common servers, so that few requests meet a connection that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(4);
 
@@ -37,11 +31,12 @@ pub(crate) struct Influx {
     client: Client,
     target: InfluxTarget,
     selection: Selection,
+    tenant: Option<String>,
     secret: Option<String>,
     zone: TimeZone,
 }
 
-struct Reply {
+struct Answer {
     status: StatusCode,
     /// The error that the body names, or else the body.
     text: String,
@@ -49,7 +44,7 @@ struct Reply {
     names_error: bool,
 }
 
-impl Reply {
+impl Answer {
     /// Some servers answer a partial write with 201 and an error.
     fn is_accepted(&self) -> bool {
         self.status.is_success() && !self.names_error
@@ -97,6 +92,7 @@ impl Influx {
             client: client.build()?,
             target: target.clone(),
             selection: settings.selection.clone(),
+            tenant: settings.tenant.clone(),
             secret,
             zone: zone(settings)?,
         })
@@ -115,68 +111,8 @@ impl Influx {
         self.post(String::new()).await.map(drop)
     }
 
-    pub(crate) async fn write(&self, batch: &[Entry]) -> Result<Staged, Failure> {
-        let (mut text, mut encoded) = (String::new(), Encoded::new(TEXT_BYTES_MAX));
-        while let Some(entry) = encoded.next_entry(batch) {
-            if entry.is_set_aside {
-                continue;
-            }
-            let (start, mut points) = (text.len(), Points::new(&self.target, &self.zone));
-            let count = entry.stamp().and_then(|stamp| {
-                points.push_all(&self.selection, (stamp, entry.payload()), &mut text)
-            });
-            if !encoded.add(count, text.len()) {
-                text.truncate(start);
-            }
-        }
-        let mut accepted = self.post_in_halves(&text, &mut encoded).await?;
-        // messages with times of their own can be one point, of which the last must stay
-        let has_own_times = self.target.takes_lines || self.target.time.source != Source::Arrived;
-        if has_own_times && accepted.len() > 1 && !encoded.staged.is_too_large {
-            accepted.sort_by_key(|lines| lines.start);
-            let reply = self
-                .post(accepted.into_iter().map(|lines| &text[lines]).collect())
-                .await?;
-            if !reply.is_accepted() {
-                return Err(Failure::NotNow(self.advise(reply.status, &reply.text)));
-            }
-        }
-        Ok(encoded.into_staged())
-    }
-
-    /// Halves a refused request until the message at fault is alone. Returns the accepted parts of `text`, in any order.
-    async fn post_in_halves(
-        &self,
-        text: &str,
-        encoded: &mut Encoded,
-    ) -> Result<Vec<Range<usize>>, Failure> {
-        let mut parts = Vec::from_iter((encoded.len() > 0).then_some(0..encoded.len()));
-        let (mut posts, mut accepted) = (FuturesUnordered::new(), Vec::new());
-        loop {
-            while posts.len() < REQUESTS_MAX
-                && let Some(part) = parts.pop()
-            {
-                let post = self.post(text[encoded.range(part.clone())].to_owned());
-                posts.push(async move { (post.await, part) });
-            }
-            let Some((reply, part)) = posts.next().await else {
-                return Ok(accepted);
-            };
-            let (reply, middle) = (reply?, part.start.midpoint(part.end));
-            if reply.is_accepted() {
-                encoded.handle_acceptance(part.len() as u64, 0);
-                accepted.push(encoded.range(part));
-            } else if part.len() == 1 {
-                encoded.handle_refusal(part.start, reply.reason());
-            } else {
-                encoded.staged.is_too_large |= reply.status == StatusCode::PAYLOAD_TOO_LARGE;
-                parts.extend([middle..part.end, part.start..middle]);
-            }
-        }
-    }
-
     /// An answer that cannot be about the points is a failure.
-    async fn post(&self, lines: String) -> Result<Reply, Failure> {
+    async fn post(&self, lines: String) -> Result<Answer, Failure> {
         let request = self.client.post(self.target.url.clone());
         let request = match (&self.target.username, &self.secret) {
             (Some(user), password) => request.basic_auth(user, password.as_ref()),
@@ -207,7 +143,7 @@ impl Influx {
             );
             return Err(Failure::NotNow(why));
         } else if status.is_success() || REFUSALS.contains(&status.as_u16()) {
-            return Ok(Reply {
+            return Ok(Answer {
                 status,
                 text,
                 names_error: error.is_some(),

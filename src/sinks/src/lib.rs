@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Turns stamped messages into rows and points, and writes them. docs/internals/sinks.md has the design.
 //!
-//! The bridges' thread runs each sink, and owns its session, state and dead letters.
+//! This crate only encodes, sends and sorts the answers. The driver in `corqtt_events::delivery` decides what to send next.
 
 mod encoded;
 mod influx;
@@ -17,94 +17,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use bytes::{Bytes, BytesMut};
+use corqtt_platform::delivery::{NotAccepted, Reply};
 use corqtt_settings::sinks::{SinkSettings, Target};
-use corqtt_shards::sinks::Stamped;
+use corqtt_shards::sinks::SinkCopy;
 use jiff::tz::TimeZone;
 
-use self::influx::Influx;
-use self::postgres::Postgres;
+pub use self::encoded::Written;
+use self::influx::{Influx, Posts};
 pub use self::postgres::create_statements;
+use self::postgres::{Postgres, Transaction};
 pub use self::preview::{Cell, Preview, preview};
 
-const ARENA_BYTES: usize = 32 << 10;
 /// What the items of one message may come to. Each can repeat the whole payload.
 const ITEMS_BYTES_MAX: usize = 16 << 20;
-
-/// A sink's copy of a message.
-#[derive(Clone, Debug)]
-pub struct Entry {
-    /// The properties, then the payload.
-    bytes: Bytes,
-    payload_at: usize,
-    /// It has become a dead letter, so only its id is recorded.
-    pub is_set_aside: bool,
-}
-
-impl Entry {
-    /// Entries that follow each other share the allocations of `arena`.
-    pub fn new(properties: &[u8], payload: &[u8], arena: &mut BytesMut) -> Self {
-        let size = properties.len() + payload.len();
-        if arena.capacity() < size {
-            *arena = BytesMut::with_capacity(ARENA_BYTES.max(size));
-        }
-        arena.extend_from_slice(properties);
-        arena.extend_from_slice(payload);
-        Self {
-            bytes: arena.split().freeze(),
-            payload_at: properties.len(),
-            is_set_aside: false,
-        }
-    }
-
-    pub fn properties(&self) -> &[u8] {
-        &self.bytes[..self.payload_at]
-    }
-
-    pub fn payload(&self) -> &[u8] {
-        &self.bytes[self.payload_at..]
-    }
-
-    pub fn size(&self) -> usize {
-        self.bytes.len()
-    }
-
-    /// # Errors
-    /// The reason for a dead letter.
-    pub fn stamp(&self) -> Result<Stamped<'_>, String> {
-        Stamped::read(self.properties())
-            .ok_or_else(|| "its stamp has an unknown format; upgrade all nodes".to_owned())
-    }
-}
-
-/// What a batch comes to, if it is committed.
-#[derive(Debug, Default)]
-pub struct Staged {
-    /// How many entries were looked at. The others are left for the next batch.
-    pub taken: usize,
-    pub written: u64,
-    /// Entries that give no row or point.
-    pub unselected: u64,
-    /// Entries that the database had before.
-    pub repeats: u64,
-    /// Entries of which an upsert has stored no row.
-    pub ignored: u64,
-    /// In the order of their entries.
-    pub refused: Vec<Refusal>,
-    /// When the database last accepted a request (ms since 1970).
-    pub accepted_ms: Option<u64>,
-    /// The server has refused a request of several messages for its size, and then no message by itself.
-    pub is_too_large: bool,
-}
-
-/// An entry that is at fault.
-#[derive(Debug)]
-pub struct Refusal {
-    pub index: usize,
-    pub reason: String,
-    /// When the database has refused it (ms since 1970). `None`: it could not be sent.
-    pub at_ms: Option<u64>,
-}
 
 /// Why a batch has to be written again. No message is at fault.
 #[derive(Clone, Debug)]
@@ -146,38 +71,76 @@ impl Writer {
     }
 
     /// Whether the database is still there.
-    pub async fn probe(&mut self) -> Result<(), Failure> {
-        match &mut self.0 {
+    pub async fn probe(&self) -> Result<(), Failure> {
+        match &self.0 {
             Database::Postgres(database) => database.probe().await,
             Database::Influx(database) => database.probe().await,
         }
     }
 
-    /// Writes a batch, which [`Self::commit`] or [`Self::roll_back`] has to follow. Dead letters are stored in between.
-    /// `may_have_letters`: an earlier run of the sink may have set some of these entries aside, and ended before its commit.
-    pub async fn stage(
-        &mut self,
-        batch: &[Entry],
+    /// [`Batch::commit`] or [`Batch::roll_back`] has to follow, unless the connection is dropped.
+    /// `may_have_letters`: an earlier run of the sink may have set some of these copies aside, and ended before its commit.
+    pub async fn begin<'a>(
+        &'a self,
+        copies: &'a [SinkCopy],
         may_have_letters: bool,
-    ) -> Result<Staged, Failure> {
+    ) -> Result<Batch<'a>, Failure> {
+        Ok(Batch(match &self.0 {
+            Database::Postgres(database) => {
+                let transaction = Transaction::begin(database, copies, may_have_letters);
+                Writing::Postgres(transaction.await?.into())
+            }
+            Database::Influx(database) => Writing::Influx(Posts::new(database, copies)),
+        }))
+    }
+}
+
+/// The requests that one commit ends. A message is named by the index of its copy.
+pub struct Batch<'a>(Writing<'a>);
+
+enum Writing<'a> {
+    Postgres(Box<Transaction<'a>>),
+    Influx(Posts<'a>),
+}
+
+impl Batch<'_> {
+    /// Otherwise several requests can be under way.
+    pub const fn is_ordered(&self) -> bool {
+        matches!(self.0, Writing::Postgres(_))
+    }
+
+    /// Sends the first messages of some of the `batches`, and returns at the first answer.
+    pub async fn send(&mut self, batches: &[&[usize]]) -> Reply<Failure> {
         match &mut self.0 {
-            Database::Postgres(database) => database.stage(batch, may_have_letters).await,
-            Database::Influx(database) => database.write(batch).await,
+            Writing::Postgres(transaction) => {
+                let failed = |why| Reply::new(0, 0, Err(NotAccepted::Failed(why)));
+                transaction.send(batches[0]).await.unwrap_or_else(failed)
+            }
+            Writing::Influx(posts) => posts.send(batches).await,
         }
     }
 
-    pub async fn commit(&mut self) -> Result<(), Failure> {
-        match &mut self.0 {
-            Database::Postgres(database) => database.commit().await,
-            Database::Influx(_) => Ok(()),
+    /// So far.
+    pub fn written(&self) -> &Written {
+        match &self.0 {
+            Writing::Postgres(transaction) => &transaction.written,
+            Writing::Influx(posts) => &posts.written,
+        }
+    }
+
+    /// The messages that are `set_aside` count as written from now on, so their dead letters must be stored.
+    pub async fn commit(self, set_aside: &[usize]) -> Result<Written, Failure> {
+        match self.0 {
+            Writing::Postgres(transaction) => transaction.commit(set_aside).await,
+            Writing::Influx(posts) => posts.commit().await,
         }
     }
 
     /// InfluxDB keeps what it has accepted.
-    pub async fn roll_back(&mut self) -> Result<(), Failure> {
-        match &mut self.0 {
-            Database::Postgres(database) => database.roll_back().await,
-            Database::Influx(_) => Ok(()),
+    pub async fn roll_back(self) -> Result<(), Failure> {
+        match self.0 {
+            Writing::Postgres(transaction) => transaction.roll_back().await,
+            Writing::Influx(_) => Ok(()),
         }
     }
 }

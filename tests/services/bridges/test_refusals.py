@@ -2,12 +2,13 @@
 """A message that the remote refuses is set aside at once, and is sent again when the remote accepts anything."""
 
 import collections
+import threading
 import time
 
 import pytest
 
 from harness import V5, V311, wire
-from harness.bridges.unruly import CLOSE, REFUSE
+from harness.bridges.unruly import CLOSE, IGNORE, REFUSE
 from harness.outputs import kinds, refusing
 from harness.outputs.site import OutputSite
 from harness.problems import LETTERS, letters
@@ -140,6 +141,42 @@ def test_a_retry_at_qos_2_arrives_once_through_a_lost_connection(start, kind):
     hub.remote.judge = lambda packet: next(actions, None) if packet.kind == kind else None
     await_letters(site, 0)
     assert (sorted(hub.received()), len(hub.remote.connects)) == ([("bad", 2, number) for number in range(3)], 2)
+
+
+@pytest.mark.parametrize("phase", ["refusals", "retries"])
+@pytest.mark.parametrize(
+    ("size", "event"), [(1, "kill"), *(pytest.param(3, event, marks=pytest.mark.full) for event in ("kill", "lose"))]
+)
+def test_refused_messages_at_qos_2_arrive_once_through_the_end_of_their_node(start, size, event, phase):
+    (site, hub), count = start(size), 40
+    sent = [("bad", 2, number) for number in range(count)]
+    for key in sent:
+        publish(site, b"bad 2 %d" % key[2], 2)
+    place, is_held = site.holder(hub), threading.Event()
+
+    def hold_the_second_half(packet):
+        """The node ends while the remote owes its answer to one message, and has answered earlier ones."""
+        is_due = phase == "refusals" or len(hub.received()) > 5
+        if is_due and packet.kind == PUBLISH and kinds.key_in(packet.payload.decode()) == sent[count // 2]:
+            is_held.set()
+        return IGNORE if packet.kind == PUBLISH and is_held.is_set() else hub.judge(packet)
+
+    hub.remote.judge = hold_the_second_half
+    hub.open(site)
+    if phase == "retries":
+        site.until(lambda: letter_count(site) == count and site.total(hub, "count") == 0, "all are set aside")
+        hub.refused.clear()
+    site.until(lambda: is_held.is_set() and letter_count(site), "the remote holds a message back")
+    if event == "kill":
+        site.nodes[place].kill()
+    hub.remote.judge = lambda _packet: None
+    if event == "kill":
+        site.start(place)
+    else:
+        site.lose(place)
+    hub.await_keys(sent)
+    site.until(lambda: letter_count(site) == 0 and site.total(hub, "count") == 0, "nothing is left to send")
+    assert sorted(hub.received()) == sent
 
 
 def test_an_mqtt_3_remote_refuses_by_three_closes_at_one_message(start):

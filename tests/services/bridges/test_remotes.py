@@ -368,7 +368,8 @@ def test_a_letter_that_goes_at_qos_0_stays_if_the_remote_closes_at_it(bed):
         report(site)
         assert admin.post(f"{LETTERS}/resend", source=HUB)["sent"] == sent
         remote.judge = lambda _packet: None
-        report(site, lambda found: found["connects"] == 3)
+        # the start, the reload, and one after each of the three closes
+        report(site, lambda found: found["connects"] == 5)
 
 
 @pytest.mark.full

@@ -199,8 +199,8 @@ impl Session {
         self.has_quota() && self.may_add(self.unacked.into(), limits)
     }
 
-    /// Whether `inflight_max` allows more than `count` messages. A sink looks behind those that its database refuses, so a low
-    /// limit that is meant for devices would stop it.
+    /// Whether `inflight_max` allows more than `count` messages. A sink reads ahead while it writes a batch, so a low
+    /// limit that is meant for devices would slow it.
     // not forced inline, which would cost a QoS 0 delivery registers
     #[inline]
     fn may_add(&self, count: usize, limits: &Limits) -> bool {
@@ -583,6 +583,14 @@ impl Session {
                 *held = Held::shared(Arc::new(aged(&held.to_shared())));
             }
         }
+    }
+
+    /// Whether a message with this topic is in flight, and has had no PUBREC.
+    #[must_use]
+    pub fn has_in_flight(&self, topic: &str) -> bool {
+        let flights = self.outbound.iter();
+        let mut messages = flights.filter_map(|(_, flight)| flight.message.as_ref());
+        messages.any(|message| message.as_ref().topic.as_str() == topic)
     }
 
     /// Whether a QoS 2 message in flight still lacks its PUBREC. Many clients pass such a message on only at its PUBREL.

@@ -55,7 +55,8 @@ impl Shard {
     /// session gets its messages after the next start.
     pub(crate) fn awaits_more(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
-        if connection.stage != Stage::Live || connection.closing {
+        // a sink's reader has stopped by now
+        if connection.stage != Stage::Live || connection.closing || connection.fd.is_none() {
             return false;
         }
         let session = &self.sessions[connection.session].session;

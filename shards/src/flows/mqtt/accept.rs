@@ -728,6 +728,9 @@ impl Shard {
         self.record_connect(slot, terms.clean_start, terms.session_present);
         self.sessions[session].activity.set_sent_id(terms.sent_id);
         self.report_connected(slot, terms.clean_start);
+        if self.connections[slot].fd.is_none() {
+            self.open_sink(slot);
+        }
         self.inherit_queue(session);
         self.resume_jobs(session);
         // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] retransmissions go out at once, before a commit can release newer packets

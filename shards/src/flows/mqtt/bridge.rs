@@ -6,12 +6,12 @@
 
 mod removed;
 
-use corqtt_codec::{Connect, MessageRef, QoS, TopicName, namespace};
+use corqtt_codec::{Connect, MessageRef, Payload, QoS, TopicName, namespace};
 use corqtt_session::{Grant, Outgoing, Will};
 use corqtt_topics::Stamp;
 
 use crate::access::privileges::Privileges;
-use crate::bridge::{BridgeRequest, BridgeSession};
+use crate::bridge::{BridgeRequest, BridgeSession, RETRY_TOPIC};
 use crate::net::connection::{BRIDGE_LISTENER, Stage};
 use crate::routed::Routed;
 use crate::shard::Shard;
@@ -65,6 +65,7 @@ impl Shard {
                     self.pump(session);
                 }
             }
+            BridgeRequest::Retry(client_id, letter) => self.queue_retry(&client_id, &letter),
             BridgeRequest::Sinks(sinks) => self.set_sinks(&sinks),
             BridgeRequest::ExpectReplays(client_id) => self.expect_replays(&client_id),
             BridgeRequest::Configured(client_ids) => {
@@ -85,7 +86,27 @@ impl Shard {
         }
     }
 
-    fn live_session(&self, client_id: &str) -> Option<SessionSlot> {
+    /// One at a time, so that the bridge has recorded the outcome of a letter before it gets that letter again.
+    fn queue_retry(&mut self, client_id: &str, letter: &[u8]) {
+        let Some(session) = self.live_session(client_id) else {
+            return;
+        };
+        let state = &self.sessions[session].session;
+        if state.queue_len() > 0 || state.has_in_flight(RETRY_TOPIC) || self.persistence.is_full() {
+            return;
+        }
+        let message = MessageRef {
+            topic: TopicName::trusted(RETRY_TOPIC),
+            qos: QoS::ExactlyOnce,
+            retain: false,
+            properties: &[],
+            expires_at_ms: None,
+            payload: Payload::borrowed(letter),
+        };
+        self.queue_for_bridge(session, message, &[], None);
+    }
+
+    pub(crate) fn live_session(&self, client_id: &str) -> Option<SessionSlot> {
         let session = self.sessions.find(client_id)?;
         let connection = self.connections.get(self.sessions[session].connection)?;
         (connection.stage == Stage::Live && !connection.closing).then_some(session)
@@ -125,24 +146,39 @@ impl Shard {
         if self.output_drops(session, message.topic.as_str()) {
             return true;
         }
-        let qos = QoS::AtLeastOnce;
+        let message = MessageRef {
+            qos: QoS::AtLeastOnce,
+            retain: true,
+            ..*message
+        };
+        self.queue_for_bridge(session, message, &[1], routed.retained);
+        true
+    }
+
+    /// Delivers a message that nobody waits for, with these subscription identifiers.
+    fn queue_for_bridge(
+        &mut self,
+        session: SessionSlot,
+        message: MessageRef<'_>,
+        ids: &[u32],
+        retained: Option<Stamp>,
+    ) {
         let mut frame = corqtt_session::Frame::default();
-        let mut outgoing = Outgoing::new(MessageRef { qos, ..*message }, &mut frame);
+        let mut outgoing = Outgoing::new(message, &mut frame);
         outgoing.set_single(true);
         outgoing.set_id(self.persistence.next_message_id(self.me));
         let grant = Grant {
-            qos,
-            retain: true,
-            ids: &[1],
+            qos: message.qos,
+            retain: message.retain,
+            ids,
             group: None,
         };
         let mut routed = Routed {
-            retained: routed.retained,
+            retained,
             index: self.fence.applied(),
             ..Routed::without_receipt()
         };
         self.deliver(session.key(), &mut outgoing, grant, &mut routed);
-        true
     }
 
     /// Keeps what a bridge has retained out of the retained messages that its new subscriptions are still getting.

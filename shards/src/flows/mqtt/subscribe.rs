@@ -14,7 +14,6 @@ use corqtt_codec::{
 use corqtt_port::auth::{Action, Verdict};
 use corqtt_port::store::{NAMES_BYTES_MAX, Op};
 use corqtt_session::AckKey;
-use corqtt_session::SessionKind;
 use corqtt_topics::Subscription;
 
 use crate::access::table::Judged;
@@ -329,13 +328,8 @@ impl Shard {
         let connection = &self.connections[slot];
         let session = connection.session;
         let bridge = connection.privileges.subscribes_as_bridge();
-        // a sink's copies have to wait whatever clients may use
-        let qos_max = match self.sessions[session].session.kind() {
-            SessionKind::Sink => QoS::ExactlyOnce,
-            _ => {
-                (self.capabilities_of(slot).maximum_qos).min(self.qos_max_in_group(session, filter))
-            }
-        };
+        let qos_max =
+            (self.capabilities_of(slot).maximum_qos).min(self.qos_max_in_group(session, filter));
         let sub = Subscription {
             // [MQTT5-3.2.2-10]
             qos: options.qos.min(qos_max),

@@ -133,9 +133,14 @@ impl Shard {
         deadline_ms: u64,
         address_counted: bool,
     ) -> Option<ConnectionSlot> {
-        let slot = self
-            .connections
-            .add(fd, layers, peer, listener, deadline_ms, address_counted);
+        let slot = self.connections.add(
+            Some(fd),
+            layers,
+            peer,
+            listener,
+            deadline_ms,
+            address_counted,
+        );
         let key = self.connections.key(slot);
 
         let fd = self.connections[slot].fd.as_ref();

@@ -81,6 +81,9 @@ impl Shard {
             Stage::Lingering => return self.forget(slot),
             Stage::Opening | Stage::Connecting | Stage::Live => {}
         }
+        if connection.fd.is_none() {
+            self.sink_readers.end(slot, &close.why.to_string());
+        }
         let was_live = connection.stage == Stage::Live;
         let (session, version, peer) = (connection.session, connection.version, connection.peer);
         match connection.privileges.is_limited() {

@@ -50,6 +50,9 @@ impl Shard {
         if is_refused || self.is_fenced(slot) {
             return;
         }
+        if self.connections[slot].fd.is_none() {
+            self.flush_to_sink(slot);
+        }
         self.trace_output(slot);
         self.meter_sent(slot);
         let before = self.connections.bytes_sent();

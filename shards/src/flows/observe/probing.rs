@@ -39,6 +39,7 @@ use crate::observe::trace::Trace;
 use crate::outputs::Exporters;
 use crate::routed::Source;
 use crate::shard::Shard;
+use crate::sinks::SinkRequest;
 
 /// The work of a turn that urgent probes may take.
 const URGENT_WORK: i64 = WORK_MAX / 4;
@@ -79,6 +80,8 @@ pub enum Probe {
     Quotas,
     /// From a bridge to another broker.
     Bridge(BridgeRequest),
+    /// From the reader of the sink with this client id.
+    Sink(Arc<str>, SinkRequest),
     /// Replaces those who want the events. Sent before the shard starts, and at SIGHUP.
     Exporters(Exporters),
     /// For the queues of webhooks, Kafka and dead letters.
@@ -176,6 +179,7 @@ impl Probe {
                 | Self::OpenTap(..)
                 | Self::CloseTap(_)
                 | Self::Spool(_)
+                | Self::Sink(..)
                 | Self::Delayed(DelayRequest::Publish { .. })
         )
     }
@@ -319,6 +323,7 @@ impl Shard {
             }
             Probe::Quotas => self.resume_waiting_packets(),
             Probe::Bridge(request) => self.handle_bridge_request(request),
+            Probe::Sink(client_id, request) => self.handle_sink_request(client_id, request),
             Probe::Exporters(exporters) => self.set_exporters(exporters),
             Probe::Spool(request) => self.handle_spool_request(request),
             Probe::Delayed(request) => self.handle_delay_request(request),

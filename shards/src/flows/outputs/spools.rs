@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{Message, MessageRef, Payload, Version};
+use corqtt_codec::packet_type::PUBREC;
+use corqtt_codec::{Message, MessageRef, PacketId, Payload, ReasonCode, Version};
 use corqtt_port::inspect::Refusal;
 use corqtt_session::{DropReason, Frame, Outgoing, Session};
 
@@ -24,6 +25,16 @@ pub enum SpoolRequest {
     /// Appends messages to a lane, and answers when they are durable. A full store refuses them. The number is the count of a
     /// chunk's entries, or the least id of a list's value.
     Append(Arc<Output>, Lane, Vec<(u64, Message)>, ReplyTo<Outcome>),
+    /// As `Append`, for the dead letters of a bridge that runs on this shard. The same commit has the PUBRECs of their messages, so
+    /// that no crash leaves both to be sent. An `Append` to the lane has to precede, since an adopter drops an unclaimed spool.
+    TakeOver {
+        output: Arc<Output>,
+        lane: Lane,
+        messages: Vec<(u64, Message)>,
+        client_id: Arc<str>,
+        packet_ids: Vec<PacketId>,
+        reply_to: ReplyTo<Outcome>,
+    },
     /// Reads a spool from a sequence number on. `None`: it is moving or gone, or has yet to be paged in.
     Read {
         id: Arc<str>,
@@ -47,7 +58,27 @@ impl Shard {
     pub(crate) fn handle_spool_request(&mut self, request: SpoolRequest) {
         match request {
             SpoolRequest::Append(output, lane, messages, to) => {
-                self.append_by_order(&output, &lane, &messages, to)
+                self.append_by_order(&output, &lane, &messages, to);
+            }
+            SpoolRequest::TakeOver {
+                output,
+                lane,
+                messages,
+                client_id,
+                packet_ids,
+                reply_to,
+            } => {
+                let spool = self.spool_for(&output, &lane, Intake::Appended);
+                let is_claimed = !self.outputs.lacks(Claim::Of(spool));
+                let Some(bridge) = self.live_session(&client_id).filter(|_| is_claimed) else {
+                    return reply(reply_to, Outcome::NotHere);
+                };
+                if self.append_by_order(&output, &lane, &messages, reply_to) {
+                    let slot = self.sessions[bridge].connection;
+                    for id in packet_ids {
+                        self.handle_ack(slot, PUBREC, id, ReasonCode::SUCCESS);
+                    }
+                }
             }
             SpoolRequest::Read {
                 id,
@@ -70,15 +101,17 @@ impl Shard {
         }
     }
 
+    /// Returns false if the store refuses the messages.
     fn append_by_order(
         &mut self,
         output: &Arc<Output>,
         lane: &Lane,
         messages: &[(u64, Message)],
         to: ReplyTo<Outcome>,
-    ) {
+    ) -> bool {
         if output.is_stored() && self.persistence.is_full() {
-            return reply(to, Outcome::Refused(Refusal::Quota));
+            reply(to, Outcome::Refused(Refusal::Quota));
+            return false;
         }
         let session = self.spool_for(output, lane, Intake::Appended);
         for (number, message) in messages {
@@ -97,6 +130,7 @@ impl Shard {
         self.measure_outputs();
         let ticket = self.begin_order(to, None);
         self.await_spools(Claim::Of(session), vec![Waiter::Operator(ticket)]);
+        true
     }
 
     /// `number` is as in [`SpoolRequest::Append`].

@@ -8,7 +8,6 @@ use corqtt_codec::{PublishProperties, TopicName};
 use corqtt_session::{View, Will};
 
 use crate::shard::Shard;
-use crate::sinks;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 const TOPIC_BYTES_MAX: usize = u16::MAX as usize;
@@ -123,10 +122,7 @@ impl Shard {
         let entry = &self.sessions[session];
         let qualified = match &entry.member {
             Some(member) => Some(namespace::qualify(member.tenant().namespace(), filter)),
-            None if entry.session.view() == View::AllTenants => {
-                let of_sink = sinks::queue_topic(entry.session.client_id());
-                of_sink.or_else(|| namespace::qualify_across(filter))
-            }
+            None if entry.session.view() == View::AllTenants => namespace::qualify_across(filter),
             None => None,
         };
         Some(qualified.map_or(Cow::Borrowed(filter), Cow::Owned))

@@ -14,7 +14,8 @@ use std::time::Duration;
 use corqtt_codec::{Message, TopicName};
 use corqtt_platform::backoff::Backoff;
 use corqtt_settings::bridges::Rule;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::repeats::fingerprint;
 
 const SLOTS: usize = 256;
 /// So many copies, each within [`GAP_MAX_MS`] of the last, begin a test.
@@ -105,7 +106,7 @@ impl Loops {
         if self.is_marked {
             return false;
         }
-        let hash = xxh3_64_with_seed(&message.payload, xxh3_64(message.topic.as_bytes()));
+        let hash = fingerprint(&message.topic, &message.payload);
         self.damped.take_if(|damped| damped.until_ms <= now_ms);
         if let Some(damped) = &mut self.damped
             && damped

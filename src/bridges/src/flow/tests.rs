@@ -49,7 +49,7 @@ fn publish(flow: &mut Flow, topic: &str, payload: &[u8], now_ms: u64) {
 fn stored(flow: &mut Flow) -> Vec<String> {
     let letters = flow.take_letters();
     for letter in &letters {
-        flow.handle_stored(letter, u64::MAX);
+        flow.handle_stored(letter, false, u64::MAX);
     }
     letters
         .iter()
@@ -257,4 +257,44 @@ fn a_loop_ends_and_a_publisher_that_repeats_itself_loses_nothing() {
             .sum();
         assert_eq!(repeat(is_due), (expected, false), "{period_ms} {burst}");
     }
+}
+
+#[test]
+fn a_dead_letter_goes_before_a_paused_queue_and_is_refused_by_three_closes() {
+    let (mut flow, mut output) = (flow_of(&[1]), Vec::new());
+    let mut send = |flow: &mut Flow| {
+        output.clear();
+        let mut target = Target {
+            limits: &LIMITS,
+            unreleased: 0,
+            is_releasing: false,
+            has_seen: &|_| false,
+            output: &mut output,
+        };
+        flow.send(&mut target, 1);
+        ids(&output)
+    };
+    assert_eq!(send(&mut flow), [1]);
+    flow.handle_ack(PUBACK, id(1), ReasonCode::QUOTA_EXCEEDED, 1);
+    let message = Message {
+        topic: "a".into(),
+        qos: QoS::AtLeastOnce,
+        ..Message::placeholder()
+    };
+    flow.handle_letter(7, id(500), message);
+    for _ in 0..CLOSES_MAX {
+        assert!(flow.take_answers().is_empty());
+        assert_eq!(send(&mut flow), [500]);
+        flow.handle_target_lost(Blame::InFlight);
+    }
+    let answers = flow.take_answers();
+    assert!(matches!(
+        answers[..],
+        [Answer {
+            key: 7,
+            outcome: Err(NotAccepted::Refused(_)),
+            ..
+        }]
+    ));
+    assert!(flow.take_letters().is_empty() && flow.passing_letter().is_none());
 }

@@ -3,6 +3,7 @@
 
 use corqtt_codec::packet_type::{PUBCOMP, PUBREL};
 use corqtt_codec::{Disconnect, Message, Packet, PacketId, Publish, QoS, ReasonCode};
+use corqtt_shards::RETRY_TOPIC;
 
 use super::{Direction, Lost, Relay, acknowledge_inbound};
 use crate::conflicts::{Flows, Retained};
@@ -33,6 +34,16 @@ impl Relay<'_> {
             .map_err(|error| Lost::Local(error.to_string()))?
         {
             match packet {
+                Incoming::Publish(publish)
+                    if let Some(id) = publish.packet_id
+                        && publish
+                            .topic
+                            .is_some_and(|topic| topic.as_str() == RETRY_TOPIC) =>
+                {
+                    self.message_id = id.value();
+                    let letter = self.resends.open(&publish, &self.subscriptions);
+                    outbound.flow.handle_queued_letter(id, publish.dup, letter);
+                }
                 Incoming::Publish(publish) => {
                     let mut message = match publish.packet_id {
                         None if remote.is_none() => Err(Skip::Offline),
@@ -53,6 +64,7 @@ impl Relay<'_> {
                             };
                             let flows = Flows::of(&outbound.flow, &inbound.flow);
                             self.conflicts.note_outbound(retained, flows, now_ms);
+                            self.resends.note_retained(&message.topic);
                         }
                     }
                     // the shard marks a retained QoS 0 message that it has queued
@@ -193,29 +205,24 @@ impl Relay<'_> {
                     // keeps the next search for a packet id short
                     outbound.flow.acknowledge(to_local);
                 }
-                Incoming::Other(packet) => match *packet {
-                    Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
-                        let code = ReasonCode(ack.codes.first().copied().unwrap_or(0));
-                        let request = remote.requests.answer(ack.packet_id);
-                        answers.extend(
-                            request.map(|request| {
+                Incoming::Other(packet) => {
+                    match *packet {
+                        Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
+                            let code = ReasonCode(ack.codes.first().copied().unwrap_or(0));
+                            let request = remote.requests.answer(ack.packet_id);
+                            answers.extend(request.map(|request| {
                                 (request, code, ack.reason_string.map(str::to_owned))
-                            }),
-                        );
+                            }));
+                        }
+                        Packet::PingResp => outbound.flow.handle_pingresp(now_ms),
+                        Packet::Disconnect(end) => return Err(disconnected(&end)),
+                        _ => {
+                            return Err(Lost::remote(
+                                "the remote has sent an unexpected packet; check address and protocol",
+                            ));
+                        }
                     }
-                    Packet::PingResp => {
-                        outbound.flow.handle_pingresp(now_ms);
-                        let confirmed = remote.take_confirmed(outbound.flow.pings().1);
-                        answers
-                            .extend(confirmed.map(|request| (request, ReasonCode::SUCCESS, None)));
-                    }
-                    Packet::Disconnect(end) => return Err(disconnected(&end)),
-                    _ => {
-                        return Err(Lost::remote(
-                            "the remote has sent an unexpected packet; check address and protocol",
-                        ));
-                    }
-                },
+                }
             }
         }
         Ok(())
@@ -284,6 +291,7 @@ impl Direction<releases::Outbound> {
                 reason: Some(reason),
                 message: message.clone(),
                 seq: None,
+                qos2_id: None,
             });
         }
     }

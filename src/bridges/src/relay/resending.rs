@@ -1,62 +1,133 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sends a dead letter to the remote past the queue, as a request of the bridge.
+//! Gives dead letters to the outgoing flow, and its answers to those who have sent them.
 //!
-//! An operator's letter goes at QoS 1, and a retry at its own. The local session knows nothing of a QoS 2 retry, so that has one of two
-//! fixed packet ids, which a later process can release. Otherwise the remote would take a later message with that id for a repeat.
+//! A letter goes past the queue, except for a retry at QoS 2. That one is a message of the local session, which keeps its packet id
+//! through a crash. Its acceptance is [recorded](crate::retried) before that session gets the PUBREC, so the letter is not sent again
+//! if its own removal is lost.
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use corqtt_codec::namespace::{self, ALL_TENANTS};
-use corqtt_codec::{Message, PacketId, QoS, ReasonCode, TopicName};
-use corqtt_platform::delivery::NotAccepted;
+use corqtt_codec::{Message, PacketId, Publish, TopicName};
+use corqtt_events::dead_letters::{Content, DeadLetter};
 use corqtt_shards::{Probe, RetainedSearch};
 use futures_channel::oneshot;
 use tokio::time::timeout;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Relay;
-use crate::flow::{CLOSES_MAX, is_refusal};
-use crate::handshake::describe;
-use crate::letters::Resend;
-use crate::remote::Remote;
-use crate::requests::{Request, Resent, is_far, retry_id};
+use crate::flow::Answer;
+use crate::letters::{Resend, message_of, retry_id_of};
+use crate::subscriptions::Subscriptions;
 
 /// How long a retry waits for the shards to tell its topic's retained message.
 const SHARDS_MAX: Duration = Duration::from_secs(1);
+/// From the packet id of the latest message to that of a letter. Requests lie twice as far.
+const ID_DISTANCE: u16 = 0x4000;
 
-const CLOSED: &str = "the remote keeps closing at it, or ignores it";
+/// The letters whose senders wait.
+#[derive(Default)]
+pub(super) struct Resends {
+    /// Each with its key: its retry id, or else its hash.
+    awaited: Vec<(u64, Resend)>,
+    /// Another node does not wait as long as a silent remote takes, and asks again.
+    unheard: Option<Answer>,
+}
 
-/// A retry whose connection has ended before the answer.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Unanswered {
-    hash: u64,
-    /// The remote may hold this packet id of QoS 2.
-    pub(super) open_id: Option<PacketId>,
-    /// As a flow counts them.
-    closes: u8,
+impl Resends {
+    /// The key and the message of a retry from the local session. `None`: the remote must not get it.
+    pub(super) fn open(
+        &self,
+        publish: &Publish<'_>,
+        subscriptions: &Subscriptions,
+    ) -> Option<(u64, Message)> {
+        let stored = DeadLetter::decode(publish.payload)?;
+        let id = retry_id_of(&stored).filter(|id| !subscriptions.has_retried(*id))?;
+        let awaited = self.awaited.iter().find(|(key, _)| *key == id);
+        // without DUP the remote has not had it, so a letter that nobody asks for can wait
+        let letter = awaited.map(|(_, resend)| &resend.letter);
+        Some(id).zip(message_of(
+            letter.or_else(|| publish.dup.then_some(&stored))?,
+        ))
+    }
+
+    /// A newer retained message is on its way to this topic of the remote.
+    pub(super) fn note_retained(&mut self, newer_topic: &str) {
+        for (_, resend) in &mut self.awaited {
+            if let Content::Message { topic, retain, .. } = &mut resend.letter.content {
+                *retain &= topic != newer_topic;
+            }
+        }
+    }
 }
 
 impl Relay<'_> {
     pub(crate) fn takes_resend(&self) -> bool {
-        self.remote
-            .as_ref()
-            .is_none_or(|remote| remote.resend.is_none())
+        self.outbound.flow.passing_letter().is_none()
     }
 
-    /// Without a connection, it is dropped unanswered. No message of the queue passes it from now on.
+    /// A resend that is dropped has failed.
     pub(crate) async fn resend(&mut self, mut resend: Resend) {
-        let message = &mut resend.message;
-        if !resend.is_retry {
-            message.qos = QoS::AtLeastOnce;
-        } else if message.retain {
-            let Ok(Some(is_current)) = timeout(SHARDS_MAX, self.is_retained_here(message)).await
+        let (retry_id, message) = (retry_id_of(&resend.letter), message_of(&resend.letter));
+        let Some(mut message) = message.filter(|_| !resend.reply_to.is_canceled()) else {
+            return;
+        };
+        let key = retry_id.unwrap_or_else(|| xxh3_64(&resend.letter.encode()));
+        let is_its = |answer: &mut Answer| resend.is_retry && answer.key == key;
+        let unheard = self.resends.unheard.take_if(is_its);
+        if retry_id.is_some_and(|id| self.subscriptions.has_retried(id)) {
+            return drop(resend.reply_to.send(Ok(())));
+        } else if let Some(answer) = unheard {
+            return drop(resend.reply_to.send(answer.outcome));
+        } else if retry_id.is_some() && !self.host.may_queue_retries() {
+            return;
+        }
+        if resend.is_retry
+            && let Content::Message { retain, .. } = &mut resend.letter.content
+            && *retain
+        {
+            let Ok(Some(is_current)) = timeout(SHARDS_MAX, self.is_retained_here(&message)).await
             else {
                 return;
             };
-            message.retain = is_current;
+            (*retain, message.retain) = (is_current, is_current);
         }
-        if let Some(remote) = &mut self.remote {
-            remote.resend = Some(resend);
+        if retry_id.is_some() {
+            self.local.queue_retry(resend.letter.encode());
+        } else {
+            let id = NonZeroU16::new(self.message_id.wrapping_add(ID_DISTANCE));
+            let id = PacketId(id.unwrap_or(NonZeroU16::MIN));
+            self.outbound.flow.handle_letter(key, id, message);
+        }
+        self.resends.awaited.retain(|(other, _)| *other != key);
+        self.resends.awaited.push((key, resend));
+    }
+
+    /// Precedes the local session's changes, and so its acknowledgements.
+    pub(super) fn answer_resends(&mut self) {
+        for answer in self.outbound.flow.take_answers() {
+            if answer.was_queued && answer.outcome.is_ok() {
+                self.subscriptions.record_retried(answer.key);
+            }
+            let awaited = &mut self.resends.awaited;
+            let own = awaited.extract_if(.., |(key, _)| *key == answer.key).next();
+            if own.is_none_or(|(_, own)| own.reply_to.send(answer.outcome.clone()).is_err()) {
+                self.resends.unheard = Some(answer);
+            }
+        }
+    }
+
+    /// Forgets the letters that nobody waits for, and repeats the retries for which the local session may have had no room.
+    pub(super) fn tend_resends(&mut self) {
+        let (awaited, flow) = (&mut self.resends.awaited, &mut self.outbound.flow);
+        awaited.retain(|(_, resend)| !resend.reply_to.is_canceled());
+        if (awaited.iter()).all(|(key, _)| Some(*key) != flow.passing_letter()) {
+            flow.withdraw_letter();
+        }
+        let mut letters = awaited.iter().map(|(_, resend)| &resend.letter);
+        if let Some(letter) = letters.find(|letter| retry_id_of(letter).is_some()) {
+            self.local.queue_retry(letter.encode());
         }
     }
 
@@ -97,144 +168,4 @@ impl Relay<'_> {
             _ => Some(topic),
         }
     }
-
-    /// Sends the letter that waits, once the remote has room for it.
-    pub(super) fn send_resend(&mut self, now_ms: u64) {
-        if (self.unanswered.and_then(|last| last.open_id))
-            .is_some_and(|id| !is_far(id, self.message_id))
-        {
-            self.forget_unanswered();
-        }
-        let Some(remote) = self
-            .remote
-            .as_mut()
-            .filter(|remote| remote.requests.is_empty())
-        else {
-            return;
-        };
-        remote
-            .resend
-            .take_if(|resend| resend.reply_to.is_canceled());
-        let Some(resend) = &remote.resend else {
-            return;
-        };
-        let (own, bytes) = (
-            resend.is_retry.then(|| hash(&resend.message)),
-            resend.message.size(),
-        );
-        if self.unanswered.is_some_and(|last| Some(last.hash) != own) {
-            self.forget_unanswered();
-        }
-        // another node does not wait as long as a silent remote takes, and asks again
-        if self
-            .unanswered
-            .is_some_and(|last| last.closes >= CLOSES_MAX)
-        {
-            self.forget_unanswered();
-            return self.refuse_resend(CLOSED.to_owned());
-        }
-        // QoS 2 messages behind one that waits may fill the window for good
-        let has_room = self.outbound.flow.inflight() == 0
-            || self.unanswered.is_none() && self.has_room_for_request();
-        if has_room
-            && !self.outbound.releases.has_own()
-            && self.outbound.flow.take_rate(bytes, now_ms)
-        {
-            self.publish_resend(now_ms);
-        }
-    }
-
-    fn publish_resend(&mut self, now_ms: u64) {
-        let Some(remote) = &mut self.remote else {
-            return;
-        };
-        let Some(resend) = remote.resend.take() else {
-            return;
-        };
-        let open_id = self.unanswered.and_then(|last| last.open_id);
-        let id = match resend.message.qos {
-            QoS::ExactlyOnce => open_id.unwrap_or_else(|| retry_id(self.message_id)),
-            _ => remote.requests.free_id(self.message_id),
-        };
-        let (limits, output) = (&remote.limits, &mut remote.link.output);
-        match limits.publish(&resend.message, id, open_id.is_some(), now_ms, output) {
-            Ok(qos) => {
-                if qos == QoS::AtMostOnce {
-                    remote.confirm_by_ping(id, &mut self.outbound.flow);
-                }
-                let resent = Resent {
-                    resend,
-                    qos2_id: (qos == QoS::ExactlyOnce).then_some(id),
-                    is_alone: self.outbound.flow.inflight() == 0,
-                };
-                remote.requests.add(id, Request::Resend(Box::new(resent)));
-            }
-            Err(why) => {
-                remote.resend = Some(resend);
-                self.refuse_resend(format!(
-                    "the remote's limits still forbid it ({})",
-                    why.name()
-                ));
-            }
-        }
-    }
-
-    fn refuse_resend(&mut self, why: String) {
-        if let Some(resend) = self.remote.as_mut().and_then(|remote| remote.resend.take()) {
-            drop(resend.reply_to.send(Err(NotAccepted::Refused(why))));
-        }
-    }
-
-    /// `code` is that of the PUBACK or the PUBREC.
-    pub(super) fn handle_resend_answer(&mut self, resent: Resent, code: ReasonCode) {
-        let is_repeat = (self.unanswered.take()).is_some_and(|last| last.open_id.is_some());
-        let why = || format!("the remote refuses it with {}", describe(code, None));
-        let answer = match code {
-            // some brokers answer a repeated QoS 2 message with this code
-            ReasonCode::PACKET_IDENTIFIER_IN_USE if is_repeat => Ok(()),
-            _ if is_refusal(code) => Err(NotAccepted::Refused(why())),
-            _ if code.is_error() => Err(NotAccepted::Failed(why())),
-            _ => Ok(()),
-        };
-        if let Some(id) = resent.qos2_id.filter(|_| answer.is_ok()) {
-            (self.outbound.releases).add_own(id, Some(resent.resend.message));
-        }
-        drop(resent.resend.reply_to.send(answer));
-    }
-
-    /// A connection has ended, perhaps by the remote's will if `is_blamed`. Returns whether that counts against a retry.
-    pub(super) fn handle_resend_lost(&mut self, remote: &mut Remote, is_blamed: bool) -> bool {
-        let Some(resent) = remote
-            .requests
-            .take_resent()
-            .filter(|sent| sent.resend.is_retry)
-        else {
-            return false;
-        };
-        let (is_counted, earlier) = (
-            is_blamed && resent.is_alone,
-            self.unanswered.map_or(0, |last| last.closes),
-        );
-        let closes = if is_counted { earlier + 1 } else { 0 };
-        self.unanswered = Some(Unanswered {
-            hash: hash(&resent.resend.message),
-            open_id: resent.qos2_id,
-            closes,
-        });
-        let refusal = || Err(NotAccepted::Refused(CLOSED.to_owned()));
-        if closes >= CLOSES_MAX && resent.resend.reply_to.send(refusal()).is_ok() {
-            self.forget_unanswered();
-        }
-        is_counted
-    }
-
-    fn forget_unanswered(&mut self) {
-        if let Some(id) = self.unanswered.take().and_then(|last| last.open_id) {
-            self.outbound.releases.add_own(id, None);
-        }
-    }
-}
-
-fn hash(message: &Message) -> u64 {
-    xxh3_64_with_seed(&message.payload, xxh3_64(message.topic.as_bytes()))
 }

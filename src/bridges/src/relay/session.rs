@@ -12,7 +12,7 @@ use crate::conflicts::{Conflict, Flows};
 use crate::dial::{Dialed, Versions};
 use crate::handshake::{describe, state_message};
 use crate::remote::Remote;
-use crate::requests::{RETRY_IDS, Request, is_far};
+use crate::requests::Request;
 use crate::retained::Action;
 use crate::subscriptions::Change;
 
@@ -47,11 +47,6 @@ impl Relay<'_> {
             self.status.warn("the remote has an older session than this broker, where unfinished QoS 2 messages can block new ones; if that session ended in a crash, connect once with clean-session: true".to_owned());
         }
         if has_session && (has_moved || is_first) {
-            if is_first && !is_new_here && sends_qos2 {
-                let of_retries = RETRY_IDS.into_iter();
-                self.left_open[endpoint]
-                    .extend(of_retries.filter(|id| is_far(*id, self.message_id)));
-            }
             for id in self.left_open[endpoint].difference(&self.open_ids()) {
                 remote.release(*id);
             }
@@ -185,7 +180,6 @@ impl Relay<'_> {
                     self.status.notice(format!("the remote refuses the state topic with {why}; allow it there, or set notifications-local-only"));
                 }
             }
-            (Request::Resend(resent), _) => self.handle_resend_answer(*resent, code),
             (Request::Release, _) => {}
         }
     }

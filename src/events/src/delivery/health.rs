@@ -8,31 +8,35 @@ use std::sync::{Arc, Mutex};
 
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::locks::lock;
+use corqtt_shards::outputs::Output;
 use tokio::sync::watch;
 
 use super::metrics::Metrics;
 use crate::throttle::Throttle;
 
+/// Beyond so many subjects of log lines, all are forgotten.
+const SUBJECTS_MAX: usize = 1024;
+
 /// How the log and the metrics speak of one kind of receiver.
 #[derive(Debug)]
-pub(crate) struct Wording {
+pub struct Wording {
     /// The key under which a log line names the receiver.
-    pub(crate) key: &'static str,
-    pub(crate) causes: &'static [&'static str],
-    pub(crate) fails: &'static str,
-    pub(crate) works: &'static str,
-    pub(crate) refuses: &'static str,
+    pub key: &'static str,
+    pub causes: &'static [&'static str],
+    pub fails: &'static str,
+    pub works: &'static str,
+    pub refuses: &'static str,
 }
 
 /// A failure, as an operator sees it.
 #[derive(Debug)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// One of [`Wording::causes`].
-    pub(crate) cause: &'static str,
-    /// Problems with the same symptom share a log line. It must come from the settings, and not from an answer.
-    pub(crate) symptom: String,
+    pub cause: &'static str,
+    /// Problems with the same symptom share a log line.
+    pub symptom: String,
     /// With the next step.
-    pub(crate) error: String,
+    pub error: String,
 }
 
 /// Written by the output's thread, read by the API and the shards.
@@ -41,7 +45,7 @@ pub struct Health {
     wording: &'static Wording,
     name: String,
     metrics: Arc<Metrics>,
-    /// By [`Reader::position`](super::Reader).
+    /// By [`Lender::lane`](super::Lender::lane).
     are_lanes_up: Box<[AtomicBool]>,
     history: Mutex<History>,
     resumptions: watch::Sender<()>,
@@ -60,6 +64,9 @@ struct History {
 
 impl History {
     fn is_line_due(&mut self, subject: &str) -> bool {
+        if self.lines.len() >= SUBJECTS_MAX {
+            self.lines.clear();
+        }
         self.lines.entry(subject.to_owned()).or_default().is_due()
     }
 }
@@ -84,6 +91,11 @@ impl Health {
             }),
             resumptions: watch::Sender::default(),
         }
+    }
+
+    /// For a sink or a bridge, which has one lane and begins without a connection.
+    pub fn of_session(wording: &'static Wording, name: &str, output: Arc<Output>) -> Self {
+        Self::new(wording, name, Metrics::new(output, false), 1)
     }
 
     pub const fn metrics(&self) -> &Arc<Metrics> {
@@ -124,7 +136,7 @@ impl Health {
     }
 
     /// Ends the pauses between attempts, since the cause of a failure may be gone.
-    pub(crate) fn resume(&self) {
+    pub fn resume(&self) {
         self.resumptions.send_replace(());
     }
 
@@ -133,20 +145,55 @@ impl Health {
         self.resumptions.subscribe()
     }
 
-    pub(super) fn handle_answer(&self, lane: usize) {
+    /// Lets a stopping broker end without delivering the rest.
+    pub(crate) fn give_up(&self) {
+        self.metrics.has_given_up.store(true, Relaxed);
+    }
+
+    /// The output no longer runs here, so the log tells its next failure or answer whatever it has told before.
+    pub fn restart(&self) {
+        for lane in self.are_lanes_up.iter().chain([&self.metrics.is_up]) {
+            lane.store(false, Relaxed);
+        }
+        let mut history = lock(&self.history);
+        history.logged.clear();
+        history.lines.clear();
+        history.owes_line = true;
+    }
+
+    /// Makes [`Wording::refuses`] the last error.
+    pub fn show_refusal(&self) {
+        lock(&self.history).last_error = Some((wall_ms(), self.wording.refuses.to_owned()));
+    }
+
+    /// Something is wrong, although no request has failed.
+    pub fn warn(&self, error: String) {
+        let (mut history, key) = (lock(&self.history), self.wording.key);
+        if history.is_line_due(&error) {
+            log::warn!((key) = self.name, error = error; "{key} has a problem");
+        }
+        history.last_error = Some((wall_ms(), error));
+    }
+
+    /// Marks a lane as up. Returns whether the log has yet to say that the receiver works.
+    pub fn recover(&self, lane: usize) -> bool {
         if self.are_lanes_up[lane].swap(true, Relaxed) {
-            return;
+            return false;
         }
         let is_up = self.are_lanes_up.iter().all(|lane| lane.load(Relaxed));
         self.metrics.is_up.store(is_up, Relaxed);
         let mut history = lock(&self.history);
         history.logged.remove(&lane);
-        if is_up && std::mem::take(&mut history.owes_line) {
+        is_up && std::mem::take(&mut history.owes_line)
+    }
+
+    pub(super) fn handle_answer(&self, lane: usize) {
+        if self.recover(lane) {
             log::info!((self.wording.key) = self.name; "{}", self.wording.works);
         }
     }
 
-    pub(super) fn handle_failure(&self, lane: usize, problem: Problem) {
+    pub fn handle_failure(&self, lane: usize, problem: Problem) {
         self.count_error(problem.cause);
         let (mut history, symptom) = (lock(&self.history), problem.symptom);
         history.last_error = Some((wall_ms(), problem.error.clone()));

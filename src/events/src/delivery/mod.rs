@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lends the entries of an output's spools to its `Exporter`s, on a thread of their own.
+//! The driver of webhooks, Kafka and sinks: it reads their queues, and owns backoff, health, the rule of blame and dead letters.
 //!
 //! ```text
-//!          chunks            loans
-//! spools ─────────► Queue ─────────► Reader ──► Exporter ──► Sender ──► Receiver (Kafka or HTTP)
-//!        ◄─────────  (one for each lane)      └──────► the shards or a hook
-//!          "remove"
+//! spools ──► Queue ──► Reader ──┐ loans
+//!         (one for each lane)   ├──────► Exporter ──► Sender ──► Receiver (Kafka, HTTP or a database)
+//! session ──► SessionReader ────┘            └──────► the shards or a hook
 //! ```
 
 mod buffer_file;
 mod entry;
+mod feed;
 mod health;
 mod lanes;
 mod loan;
@@ -18,6 +18,7 @@ mod oldest;
 mod queue;
 mod reader;
 mod sender;
+mod session;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
@@ -29,14 +30,15 @@ use tokio::sync::watch;
 
 pub(crate) use self::buffer_file::BufferFile;
 pub(crate) use self::entry::{Entry, Origin};
-pub use self::health::Health;
-pub(crate) use self::health::{Problem, Wording};
+pub use self::feed::{Exporter, Lender, feed};
+pub use self::health::{Health, Problem, Wording};
 use self::lanes::Lanes;
 pub(crate) use self::loan::Loan;
 pub use self::metrics::Metrics;
 use self::queue::Queue;
-pub(crate) use self::reader::{Exporter, Reader};
-pub(crate) use self::sender::{Pass, Receiver, Reply, Sender, Sequence};
+pub(crate) use self::reader::Reader;
+pub use self::sender::{Pass, Receiver, Sender, Sequence};
+pub use self::session::{SessionLoan, SessionReader};
 use crate::lists::Lists;
 use crate::spools::Spools;
 

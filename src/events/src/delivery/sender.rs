@@ -10,40 +10,34 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use corqtt_platform::backoff::Backoff;
-use corqtt_platform::delivery::{Bisection, NotAccepted};
+use corqtt_platform::delivery::{Bisection, NotAccepted, Reply};
 use corqtt_port::kernel;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
+use super::feed::Lender;
 use super::health::{Health, Problem};
-use super::reader::Reader;
 use crate::dead_letters::{DeadLetters, NewLetter, NoRoom};
 
 /// Encodes messages of the type `T`, sends them, and sorts the answers.
-pub(crate) trait Receiver<T> {
+#[expect(async_fn_in_trait, reason = "an output stays on its thread")]
+pub trait Receiver<T> {
     type Failure: From<NoRoom>;
 
     /// Its name among the sources of dead letters.
     fn source(&self) -> &str;
 
-    /// Makes at most one request, with the first messages of some of the `batches`. A batch without a reply is offered again.
+    /// Sends the first messages of some of the `batches`. A batch without a reply is offered again, unchanged.
     async fn send(&mut self, batches: &[&[T]]) -> Vec<Reply<Self::Failure>>;
 
     /// The dead letter of a message that was refused just now.
-    fn letter(&self, message: &T, reason: String) -> NewLetter;
-}
-
-/// The answer to the first `count` messages of the batch with the index `batch`.
-#[derive(Debug)]
-pub(crate) struct Reply<F> {
-    pub(crate) batch: usize,
-    pub(crate) count: usize,
-    pub(crate) answer: Result<(), NotAccepted<F>>,
+    fn letter(&mut self, message: &T, reason: String) -> NewLetter;
 }
 
 /// Messages that keep their order, and so have one request under way at a time.
 #[derive(Debug)]
-pub(crate) struct Sequence<T> {
-    pub(crate) pending: VecDeque<T>,
+pub struct Sequence<T> {
+    pub pending: VecDeque<T>,
     /// They wait for [`Sender::set_aside`], so that a run of them shares a commit.
     refused: Vec<(T, NewLetter)>,
     bisection: Bisection,
@@ -64,21 +58,35 @@ impl<T> Sequence<T> {
         let count = self.bisection.count_max().min(self.pending.len());
         &self.pending.make_contiguous()[..count]
     }
+
+    /// After the refusal of a batch, gives up the messages that the next request would leave out.
+    fn split(&mut self) -> Option<Self> {
+        let count = self.bisection.count_max();
+        (count < self.pending.len()).then(|| {
+            self.bisection = Bisection::default();
+            Self {
+                pending: self.pending.split_off(count),
+                ..Self::default()
+            }
+        })
+    }
 }
 
 /// How a pass has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pass {
+pub enum Pass {
     Done,
     /// Messages are left, and the receiver has taken others.
     Partial,
     Fruitless,
+    /// As `Fruitless`, and the receiver asks for at least this pause.
+    Deferred(Duration),
 }
 
 /// Serves one loop of passes over a lane, on its output's thread.
 #[derive(Debug)]
-pub(crate) struct Sender<'a> {
-    pub(crate) reader: &'a Reader,
+pub struct Sender<'a, L> {
+    pub(crate) reader: &'a L,
     pub(crate) health: &'a Health,
     dead_letters: &'a DeadLetters,
     backoff: Backoff,
@@ -88,9 +96,9 @@ pub(crate) struct Sender<'a> {
     is_short_of_room: Cell<bool>,
 }
 
-impl<'a> Sender<'a> {
-    pub(crate) const fn new(
-        reader: &'a Reader,
+impl<'a, L: Lender> Sender<'a, L> {
+    pub const fn new(
+        reader: &'a L,
         health: &'a Health,
         dead_letters: &'a DeadLetters,
         backoff: Backoff,
@@ -111,18 +119,20 @@ impl<'a> Sender<'a> {
     }
 
     /// Repeats `pass`, with pauses, until it is done. It gets the number of pauses since the receiver last took a message.
-    pub(crate) async fn repeat(&self, mut pass: impl AsyncFnMut(u32) -> Pass) {
+    pub async fn repeat(&self, mut pass: impl AsyncFnMut(u32) -> Pass) {
         let mut pauses = 0;
         loop {
             let resumptions = self.health.resumptions();
             self.was_stopping.set(self.reader.is_stopping());
+            let mut least = Duration::ZERO;
             match pass(pauses).await {
                 Pass::Done => return self.is_short_of_room.set(false),
                 Pass::Partial => pauses = 0,
                 Pass::Fruitless => {}
+                Pass::Deferred(pause) => least = pause,
             }
             let random = kernel::random().unwrap_or_default();
-            let pause = self.backoff.jittered(pauses, random);
+            let pause = self.backoff.jittered(pauses, random).max(least);
             self.pause(pause, resumptions, self.was_stopping.get())
                 .await;
             pauses = pauses.saturating_add(1);
@@ -139,13 +149,14 @@ impl<'a> Sender<'a> {
         tokio::select! {
             biased;
             _ = resumptions.changed() => {}
-            () = self.reader.pause(pause, was_stopping) => {}
+            () = self.reader.await_stop(), if !was_stopping => {}
+            () = sleep(pause) => {}
         }
     }
 
     /// Sends until each sequence is empty or has failed, and returns the last failure. [`Self::set_aside`] has to follow.
     /// `is_dropped`: a full queue has given the message up.
-    pub(crate) async fn advance<T, R: Receiver<T>>(
+    pub async fn advance<T, R: Receiver<T>>(
         &self,
         receiver: &mut R,
         mut sequences: Vec<&mut Sequence<T>>,
@@ -174,8 +185,37 @@ impl<'a> Sender<'a> {
         }
     }
 
+    /// As [`Self::advance`], for a receiver that needs no order and is slow to accept: the halves of a refused batch go side by side.
+    pub async fn advance_unordered<T: Ord, R: Receiver<T>>(
+        &self,
+        receiver: &mut R,
+        sequence: &mut Sequence<T>,
+    ) -> Result<(), R::Failure> {
+        let (mut parts, mut outcome) = (vec![std::mem::take(sequence)], Ok(()));
+        loop {
+            for part in parts.extract_if(.., |part| part.pending.is_empty() || outcome.is_err()) {
+                sequence.pending.extend(part.pending);
+                sequence.refused.extend(part.refused);
+            }
+            if parts.is_empty() {
+                sequence.refused.sort_by(|one, other| one.0.cmp(&other.0));
+                return outcome;
+            }
+            let batches = Vec::from_iter(parts.iter_mut().map(Sequence::batch));
+            let mut replies = receiver.send(&batches).await;
+            replies.sort_by_key(|reply| reply.batch);
+            while let Some(reply) = replies.pop() {
+                let at = reply.batch;
+                outcome = outcome.and(self.settle(receiver, &mut parts[at], reply).await);
+                if let Some(rest) = parts[at].split() {
+                    parts.insert(at + 1, rest);
+                }
+            }
+        }
+    }
+
     /// Makes dead letters of the refused messages. Those without room return to the front of their sequences.
-    pub(crate) async fn set_aside<'s, T: 's>(
+    pub async fn set_aside<'s, T: 's>(
         &self,
         source: &str,
         sequences: impl IntoIterator<Item = &'s mut Sequence<T>>,
@@ -217,47 +257,56 @@ impl<'a> Sender<'a> {
 
     /// The receiver has answered a request of this lane.
     pub(crate) fn report_answer(&self) {
-        self.health.handle_answer(self.reader.position);
+        self.health.handle_answer(self.reader.lane());
     }
 
     /// For a failure that a healthy receiver does not have. A stopping broker then need not wait for the rest.
     pub(crate) fn report_failure(&self, problem: Problem) {
-        self.health.handle_failure(self.reader.position, problem);
+        self.health.handle_failure(self.reader.lane(), problem);
         if self.was_stopping.get() {
-            self.reader.give_up();
+            self.health.give_up();
         }
     }
 
     async fn settle<T, R: Receiver<T>>(
         &self,
-        receiver: &R,
+        receiver: &mut R,
         sequence: &mut Sequence<T>,
-        Reply { count, answer, .. }: Reply<R::Failure>,
+        reply: Reply<R::Failure>,
     ) -> Result<(), R::Failure> {
-        let metrics = self.health.metrics();
-        match answer {
+        let (metrics, count) = (self.health.metrics(), reply.count);
+        match reply.answer {
             Ok(()) => {
-                sequence.pending.drain(..count);
+                let mut unsendable = reply.unsendable.into_iter().peekable();
+                for (index, message) in sequence.pending.drain(..count).enumerate() {
+                    if let Some((_, reason)) = unsendable.next_if(|(at, _)| *at == index) {
+                        let mut letter = receiver.letter(&message, reason);
+                        letter.is_retried = false;
+                        sequence.refused.push((message, letter));
+                    }
+                }
                 sequence.bisection.handle_acceptance(count);
-                metrics.sent.fetch_add(count as u64, Relaxed);
-                self.dead_letters.note_acceptance(receiver.source());
+                metrics.sent.fetch_add(reply.stored as u64, Relaxed);
+                if reply.stored > 0 {
+                    self.dead_letters.note_acceptance(receiver.source());
+                }
             }
             Err(NotAccepted::Refused(reason)) => {
-                if !sequence.bisection.handle_refusal(count, None) {
+                if !sequence.bisection.handle_refusal(count, reply.culprit) {
                     metrics.count_retried(count);
                     return Ok(());
                 }
                 let message = sequence.pending.pop_front().expect("it was just sent");
                 let letter = receiver.letter(&message, reason);
                 sequence.refused.push((message, letter));
-                if self.is_short_of_room.get() {
-                    self.set_aside(receiver.source(), [sequence]).await?;
-                }
             }
             Err(NotAccepted::Failed(failure)) => {
                 metrics.count_retried(count);
                 return Err(failure);
             }
+        }
+        if self.is_short_of_room.get() {
+            self.set_aside(receiver.source(), [sequence]).await?;
         }
         self.report_answer();
         Ok(())

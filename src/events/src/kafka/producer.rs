@@ -23,7 +23,7 @@ use super::partitioner::Partitioner;
 use super::receiver::{Item, LeaderReceiver};
 use super::record::Presence;
 use crate::dead_letters::DeadLetters;
-use crate::delivery::{Entry, Exporter, Loan, Pass, Reader, Receiver, Sender, Sequence};
+use crate::delivery::{Entry, Exporter, Lender, Loan, Pass, Reader, Receiver, Sender, Sequence};
 
 const LOAN_BYTES: usize = 1 << 20;
 /// After a loan smaller than [`LINGER_BELOW_BYTES`] the producer waits this long, so that requests are not tiny.
@@ -67,7 +67,7 @@ pub(super) async fn run(parts: &Parts, readers: &[Reader], mut resends: mpsc::Re
 #[derive(Debug)]
 struct Producer<'a> {
     config: &'a Config,
-    sender: &'a Sender<'a>,
+    sender: &'a Sender<'a, Reader>,
     probe_after: Duration,
     kafka: Kafka<'a>,
     /// By topic. A queue has entries for several topics only if the routes changed since they were stored.
@@ -76,7 +76,7 @@ struct Producer<'a> {
     failures: u32,
 }
 
-impl Exporter for Producer<'_> {
+impl Exporter<Loan> for Producer<'_> {
     fn loan_bytes(&self) -> usize {
         LOAN_BYTES
     }
@@ -91,8 +91,8 @@ impl Exporter for Producer<'_> {
         self.probe_after = METADATA_AGE_MAX;
     }
 
-    fn linger(&self, bytes: usize) -> Duration {
-        if bytes < LINGER_BELOW_BYTES {
+    fn linger(&self, loan: &Loan) -> Duration {
+        if loan.bytes() < LINGER_BELOW_BYTES {
             LINGER
         } else {
             Duration::ZERO
@@ -109,7 +109,7 @@ impl Exporter for Producer<'_> {
 }
 
 impl<'a> Producer<'a> {
-    fn new(config: &'a Config, sender: &'a Sender<'a>) -> Self {
+    fn new(config: &'a Config, sender: &'a Sender<'a, Reader>) -> Self {
         Self {
             config,
             sender,
@@ -127,7 +127,7 @@ impl<'a> Producer<'a> {
         let own = self
             .sender
             .reader
-            .position
+            .lane()
             .checked_sub(1)
             .and_then(|at| others.get(at));
         let topic = own.copied().unwrap_or(&routes.default_topic);

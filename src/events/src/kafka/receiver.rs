@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use corqtt_platform::delivery::NotAccepted;
+use corqtt_platform::delivery::{NotAccepted, Reply};
 use corqtt_port::bridge::Entry;
 use corqtt_port::kernel::wall_ms;
 
@@ -15,7 +15,7 @@ use super::partitioner::Partitioner;
 use super::record::{Presence, record};
 use super::routes::Route;
 use crate::dead_letters::NewLetter;
-use crate::delivery::{Health, Origin, Receiver, Reply};
+use crate::delivery::{Health, Origin, Receiver};
 
 /// An entry of a loan, and where the current settings send it.
 #[derive(Debug)]
@@ -67,16 +67,18 @@ impl<'i, 'a, 'loan> Receiver<&'i Item<'a, 'loan>> for LeaderReceiver<'_, '_> {
 
     async fn send(&mut self, batches: &[&[&'i Item<'a, 'loan>]]) -> Vec<Reply<Failure>> {
         self.produce(batches).await.unwrap_or_else(|failure| {
-            let failed = |(batch, items): (usize, &&[_])| Reply {
-                batch,
-                count: items.len(),
-                answer: Err(NotAccepted::Failed(failure.clone())),
+            let failed = |(batch, items): (usize, &&[_])| {
+                Reply::new(
+                    batch,
+                    items.len(),
+                    Err(NotAccepted::Failed(failure.clone())),
+                )
             };
             batches.iter().enumerate().map(failed).collect()
         })
     }
 
-    fn letter(&self, item: &&'i Item<'a, 'loan>, reason: String) -> NewLetter {
+    fn letter(&mut self, item: &&'i Item<'a, 'loan>, reason: String) -> NewLetter {
         letter_of(item.origin, item.event_bytes, reason)
     }
 }
@@ -100,11 +102,7 @@ impl LeaderReceiver<'_, '_> {
             let is_its = |items: &&[&Item<'_, '_>]| items[0].partition.get() == partition;
             let batch = batches.iter().position(is_its)?;
             let answer = self.sort(outcome, &batches[batch][..count])?;
-            Some(Reply {
-                batch,
-                count,
-                answer,
-            })
+            Some(Reply::new(batch, count, answer))
         };
         let outcomes = request.counts().zip(answer.outcomes);
         Ok(outcomes.filter_map(reply).collect())

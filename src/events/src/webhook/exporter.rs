@@ -49,7 +49,7 @@ pub(super) struct HttpExporter<'a> {
     reader: &'a Reader,
 }
 
-impl Exporter for HttpExporter<'_> {
+impl Exporter<Loan> for HttpExporter<'_> {
     fn loan_bytes(&self) -> usize {
         match self.webhook.endpoint().settings().batch {
             1 => LOAN_BYTES,

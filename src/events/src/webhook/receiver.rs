@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use corqtt_platform::delivery::NotAccepted;
+use corqtt_platform::delivery::{NotAccepted, OTHER_TENANT, Reply};
 use corqtt_port::kernel::wall_ms;
 use tokio::time::Instant;
 
 use super::Webhook;
 use super::endpoint::Failure;
 use super::group::{Failing, Group, Item, request};
-use crate::dead_letters::{Content, DeadLetter, NewLetter, OTHER_TENANT};
-use crate::delivery::{Problem, Receiver, Reply, Sender, Wording};
+use crate::dead_letters::{Content, DeadLetter, NewLetter};
+use crate::delivery::{Lender, Problem, Reader, Receiver, Sender, Wording};
 
 pub(super) const WORDING: Wording = Wording {
     key: "webhook",
@@ -24,7 +24,7 @@ pub(super) const WORDING: Wording = Wording {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HttpReceiver<'a> {
     pub(super) webhook: &'a Webhook,
-    pub(super) sender: &'a Sender<'a>,
+    pub(super) sender: &'a Sender<'a, Reader>,
 }
 
 impl HttpReceiver<'_> {
@@ -79,7 +79,7 @@ impl Receiver<Item> for HttpReceiver<'_> {
         if let Some(pause) = endpoint.held_for() {
             let is_stopping = sender.reader.is_stopping();
             if is_stopping && endpoint.is_paused() {
-                sender.reader.give_up();
+                sender.health.give_up();
             }
             sender.pause(pause, resumptions, is_stopping).await;
             return Vec::new();
@@ -95,14 +95,10 @@ impl Receiver<Item> for HttpReceiver<'_> {
         if answer.is_err() && !Arc::ptr_eq(&endpoint, &self.webhook.endpoint()) {
             return Vec::new();
         }
-        vec![Reply {
-            batch: 0,
-            count,
-            answer,
-        }]
+        vec![Reply::new(0, count, answer)]
     }
 
-    fn letter(&self, event: &Item, reason: String) -> NewLetter {
+    fn letter(&mut self, event: &Item, reason: String) -> NewLetter {
         NewLetter {
             letter: DeadLetter {
                 at_ms: wall_ms(),

@@ -292,6 +292,9 @@ async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result
     let mut letter = decode(letter).map_err(NotAccepted::Refused)?;
     if let Some(bridges) = &sources.mqtt_bridges {
         bridges.apply_rules(source, &mut letter)?;
+        if matches!(letter.content, Content::Message { is_outbound, .. } if is_outbound) {
+            return bridges.resend(source, letter).await;
+        }
     }
     let name = source.split_once('/').map_or(&**source, |(_, name)| name);
     match letter.content {
@@ -325,31 +328,23 @@ async fn send(sources: &Sources, Sending { source, letter }: &Sending) -> Result
             webhook.resend(id, &letter.payload).await
         }
         Content::Message {
-            is_outbound,
             topic,
             qos,
             retain,
             properties,
             ..
         } => {
-            let qos = QoS::from_bits(qos).unwrap_or(QoS::AtLeastOnce);
-            let mut message = Message {
+            let refused = |failure: Failure| NotAccepted::Refused(failure.detail);
+            let topic = local_topic(sources, source, &topic).map_err(refused)?;
+            let message = Message {
                 topic: topic.into(),
-                qos,
+                qos: QoS::from_bits(qos).unwrap_or(QoS::AtLeastOnce),
                 retain,
                 properties: properties.into(),
                 expires_at_ms: None,
                 payload: letter.payload.into(),
             };
-            match sources.mqtt_bridges.as_ref().filter(|_| is_outbound) {
-                Some(bridges) => bridges.resend(source, message).await,
-                None => {
-                    let topic = local_topic(sources, source, &message.topic);
-                    let refused = |failure: Failure| NotAccepted::Refused(failure.detail);
-                    message.topic = topic.map_err(refused)?.into();
-                    publish(sources, message).await.map(drop).map_err(refused)
-                }
-            }
+            publish(sources, message).await.map(drop).map_err(refused)
         }
     }
 }
