@@ -6,6 +6,7 @@ import pytest
 from harness.command_line import check
 
 BRIDGE = "mqtt: {{bridges: [{{name: hub, address: 'mqtt://127.0.0.1:1', protocol: '{}', topics: [{{filter: a, qos: {}}}]}}]}}"
+CLUSTER = "cluster: {{members: ['127.0.0.1:1'], raft-bootstrap: true, replicas: {}}}"
 WEBHOOK = "events: {webhooks: [{name: a, url: 'http://127.0.0.1:1'}]}"
 USERS = "auth: {{way: username, datasource: file, conf-path: users.yml}}\nmqtt: {{limits: {{memory-max: {}}}}}"
 WINDOW = "mqtt: {{shared: {{groups: {{a: {}}}, windows: {{a: 10}}}}}}"
@@ -22,11 +23,11 @@ NOTES = [
     ("becomes a dead letter at once", WEBHOOK, ""),
     ("a webhook stays up", WEBHOOK, ""),
     ("Kafka are now logged as WARN", "bridge-way: 1\nbridge-path: kafka.yml", WEBHOOK),
-    ("hub: a crash can repeat", BRIDGE.format("5", 2), BRIDGE.format("5", 1)),
     ("hub: over MQTT 3", BRIDGE.format("3.1.1", 1), BRIDGE.format("5", 1)),
     ("retained messages leave a part", "mqtt: {limits: {memory-max: 1GiB}}", "mqtt: {limits: {memory-max: 2GiB}}"),
     ("reading 5000 users takes", USERS.format("64MiB"), USERS.format("1GiB")),
-    ("has no --dismiss", "cluster: {members: ['127.0.0.1:1'], raft-bootstrap: true}", ""),
+    ("has no --dismiss", CLUSTER.format(3), ""),
+    ("declared dead before dead-node-timeout", CLUSTER.format(3), CLUSTER.format(1)),
 ]
 
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The notes of `--check` on what has changed since release 0.7.0 for queues, outputs and groups. A new site gets none.
+//! The notes of `--check` on what has changed since release 0.7.0 for queues, outputs, groups and clusters. A new site gets none.
 
-use corqtt_codec::{QoS, Version};
+use corqtt_codec::Version;
 use corqtt_settings::{Settings, StorageWay};
 use corqtt_topics::Strategy;
 
@@ -61,6 +61,13 @@ fn of_broker(settings: &Settings, has_kafka: bool) -> Vec<String> {
             "retained messages leave a part of memory-max to the store; raise it if they take more than a third of it",
         ),
         (
+            settings.cluster.is_some()
+                && settings.replicas != Some(1)
+                && matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall),
+            "a node is now declared dead before dead-node-timeout if its disk hangs, or if it is silent for 1.1 leases and its clients go to other nodes; \
+             its sessions are then adopted, and its clients' wills are published",
+        ),
+        (
             settings.cluster.is_some(),
             "corqtt_cluster_backlog_lost_messages now stays 0, and ctl backlogs has no --dismiss; remove both from alerts and scripts",
         ),
@@ -73,12 +80,6 @@ fn of_bridges(settings: &Settings) -> Vec<String> {
     let mut notes = Vec::new();
     for bridge in &settings.mqtt_bridges {
         let (name, rules) = (&bridge.name, &bridge.outbound);
-        if rules
-            .iter()
-            .any(|rule| rule.qos().min(bridge.qos_max) == QoS::ExactlyOnce)
-        {
-            notes.push(format!("bridge {name}: a crash can repeat up to 64 QoS 2 messages that the remote has refused at first"));
-        }
         if !rules.is_empty() && bridge.version != Some(Version::V5) {
             notes.push(format!("bridge {name}: over MQTT 3, each message at which the remote closes costs six connections; leave forbidden topics out of its rules"));
         }
