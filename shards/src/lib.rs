@@ -59,7 +59,7 @@ pub use config::{
 pub use corqtt_session::SessionKind;
 pub use corqtt_session::{Cause, DropReason, Explanation, QueueFull, Threshold, Unit};
 pub use limited::Limited;
-pub use limits::memory::RESIDENT_CODE_BYTES;
+pub use limits::memory::{RESIDENT_CODE_BYTES, memory_share};
 pub use mqtt::sessions::NameHasher;
 pub use node::ban_table::{Ban, BanTarget};
 pub use node::state::NodeState;

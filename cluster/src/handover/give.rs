@@ -20,7 +20,7 @@ use crate::level::ProtocolLevel;
 /// The size of the pages in which a session's filters and copy are sent. It is small because Raft's requests share the link.
 const PAGE_BYTES: usize = 256 << 10;
 /// No further copy of a session is encoded while the encoded filters and copies of all running hand-overs take more
-/// than this many bytes.
+/// than this many bytes, or than the holder's `giving_bytes_max`.
 const COPIES_BYTES_MAX: usize = 64 << 20;
 /// The polling period while a hand-over waits for a lease, or for the copies in transit to shrink.
 const ROOM_PERIOD: Duration = Duration::from_millis(20);
@@ -172,6 +172,8 @@ impl HandOvers {
         let (mut awaited, mut frozen_at) = (self.awaited(), self.now());
         self.change_giving(began, client_id, |giving| {
             giving.is_long = false;
+            // the new holder has read it, and the copy must not wait for its room
+            giving.answer = Vec::new();
             frozen_at = giving.frozen_at.unwrap_or(frozen_at);
             awaited.extend(&giving.awaited);
         })?;
@@ -187,10 +189,11 @@ impl HandOvers {
                 .request_step(client_id, began, Step::Copy { cut, is_whole })
                 .await?
             {
-                while self.giving_bytes() > COPIES_BYTES_MAX {
+                let has_queue = self.range_bytes(client_id, began).await? > 0;
+                // the last await before the copy is stored, or all hand-overs would find the same room
+                while self.giving_bytes() > self.holder.giving_bytes_max.min(COPIES_BYTES_MAX) {
                     sleep(ROOM_PERIOD).await;
                 }
-                let has_queue = self.range_bytes(client_id, began).await? > 0;
                 if self.proposer.protocol_level() < ProtocolLevel::RELEASED_JOBS {
                     let released = copy.messages.iter_mut().filter(|each| each.is_released);
                     released.for_each(|each| each.message = None);

@@ -90,6 +90,8 @@ pub struct Holder {
     pub calendar: Calendar,
     /// Hand-overs stop waiting for a member that has been unreachable or lagging for this long.
     pub holder_timeout: Duration,
+    /// The share of `memory-max` for the encoded sessions that are being handed over.
+    pub giving_bytes_max: usize,
     /// Receives the messages from other nodes.
     pub exchange: Arc<Exchange>,
     /// Opens the orphaned stores of dead nodes; `None` if the store engine is not shared between nodes.

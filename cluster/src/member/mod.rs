@@ -68,6 +68,8 @@ pub struct MemberSettings {
     pub link_stall: Duration,
     /// Hand-overs stop waiting for a member that has been unreachable or lagging for this long.
     pub holder_timeout: Duration,
+    /// The share of `memory-max` for the encoded sessions that are being handed over.
+    pub giving_bytes_max: usize,
     /// Clients with clean sessions may connect although the node starts without a majority.
     pub minority_start: bool,
     /// Says until when the shards may trust the tables.
@@ -107,6 +109,7 @@ pub struct Member {
     orphaned_stores: Option<Arc<dyn OrphanedStores>>,
     calendar: Calendar,
     holder_timeout: Duration,
+    giving_bytes_max: usize,
     minority_start: bool,
     stop_broker: fn(),
     /// Sessions whose clients began new sessions elsewhere, each with the index of that claim. The shards are told only once
@@ -162,6 +165,7 @@ impl Member {
             orphaned_stores: settings.estates,
             calendar: settings.calendar,
             holder_timeout: settings.holder_timeout,
+            giving_bytes_max: settings.giving_bytes_max,
             minority_start: settings.minority_start,
             stop_broker: settings.stop_broker,
             stranded: Mutex::default(),
@@ -212,6 +216,7 @@ impl Member {
             exchange: self.exchange.clone(),
             estates: self.orphaned_stores.clone(),
             holder_timeout: self.holder_timeout,
+            giving_bytes_max: self.giving_bytes_max,
         };
         let hand_overs = self
             .hand_overs

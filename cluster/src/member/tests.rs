@@ -42,6 +42,7 @@ fn begun() -> (Arc<Member>, Receiver<FromCluster>) {
         drain_timeout: Duration::ZERO,
         link_stall: Duration::ZERO,
         holder_timeout: Duration::ZERO,
+        giving_bytes_max: usize::MAX,
         minority_start: false,
         lease: Arc::default(),
         copies: Arc::new(ReplicaState::shared(0, 1)),

@@ -32,6 +32,17 @@ const MEMBERS_PART: u64 = 16;
 /// The spare buffers of all shards take at most 1/`SPARE_PART` of the usable memory, which is less than the margin.
 const SPARE_PART: usize = 32;
 const _: () = assert!(LARGE_PAYLOAD_BYTES_MIN == SHARED_PAYLOAD_BYTES_MIN);
+/// A smaller share would slow the broker, and save little.
+const SHARE_BYTES_MIN: u64 = 1 << 20;
+
+/// 1/`part` of `memory_max` (bytes), for a buffer with a limit of its own. `usize::MAX` if `memory_max` is 0.
+#[must_use]
+pub fn memory_share(memory_max: u64, part: u64) -> usize {
+    match memory_max {
+        0 => usize::MAX,
+        _ => usize::try_from((memory_max / part).max(SHARE_BYTES_MIN)).unwrap_or(usize::MAX),
+    }
+}
 
 /// A shard's memory account. Other threads change `large_bytes` too, when they drop a buffer that this shard has made.
 #[derive(Debug)]

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use corqtt_codec::namespace;
 use corqtt_port::bridge::Event;
 
+use crate::config::Config;
+use crate::limits::memory::memory_share;
 use crate::outputs::{Lane, Layout, Level, Outlet, Output};
 
 /// A chunk takes no further entry above this size. A full output drops a chunk at a time, which must be a small part of it.
@@ -13,8 +15,9 @@ const CHUNK_BYTES_MAX: u64 = 60 << 10;
 const CHUNKS_MIN: u64 = 32;
 /// A lane keeps this much of its buffer between turns.
 const KEPT_BYTES_MAX: usize = 128 << 10;
-/// What a shard keeps in memory while its store is full.
-const OVERFLOW_BYTES_MAX: u64 = 16 << 20;
+/// What a shard keeps in memory while its store is full. All shards together keep at most 1/`OVERFLOW_PART` of `memory-max`.
+const OVERFLOW_BYTES_MAX: usize = 16 << 20;
+const OVERFLOW_PART: u64 = 8;
 /// An output that drops its oldest entries does that on another thread. It takes this much above its limit meanwhile.
 const UNDROPPED_BYTES_MAX: u64 = 32 << 20;
 /// A receiver that fails for some events while it takes others leaves this last part of its output's room to those others.
@@ -97,7 +100,7 @@ pub(crate) struct Chunks {
     unsent_bytes: Vec<u64>,
     has_entries: bool,
     is_store_full: bool,
-    overflow_bytes: u64,
+    is_overflow_full: bool,
 }
 
 impl Chunks {
@@ -108,8 +111,13 @@ impl Chunks {
         self.outlets = outlets;
     }
 
-    pub(crate) const fn set_store(&mut self, is_full: bool, overflow_bytes: u64) {
-        (self.is_store_full, self.overflow_bytes) = (is_full, overflow_bytes);
+    pub(crate) fn set_store(&mut self, is_full: bool, overflow_bytes: u64, config: &Config) {
+        self.is_store_full = is_full;
+        self.is_overflow_full = is_full && {
+            let part = OVERFLOW_PART * u64::from(config.shards);
+            let share = memory_share(config.mqtt.limits.memory_bytes_max, part);
+            overflow_bytes >= share.min(OVERFLOW_BYTES_MAX) as u64
+        };
     }
 
     #[inline]
@@ -246,7 +254,7 @@ impl Chunks {
     }
 
     fn has_overflow_room(&self, output: &Output) -> bool {
-        !self.is_store_full || !output.is_stored() || self.overflow_bytes < OVERFLOW_BYTES_MAX
+        !self.is_overflow_full || !output.is_stored()
     }
 }
 

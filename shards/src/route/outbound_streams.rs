@@ -13,8 +13,12 @@ use smallvec::SmallVec;
 
 use crate::config::Config;
 use crate::event_loop::message::ToShard;
+use crate::limits::memory::memory_share;
 use crate::node::flush_locks::FlushLocks;
 use crate::route::stream::Stream;
+
+/// All streams between the shards of a node hold about 1/`MEMORY_PART` of `memory-max` at most.
+const MEMORY_PART: u64 = 8;
 
 #[derive(Debug)]
 pub(crate) struct OutboundStreams {
@@ -24,6 +28,8 @@ pub(crate) struct OutboundStreams {
     active: StreamSet,
     /// The streams to the shards of this node.
     local: StreamSet,
+    /// What those streams may hold together.
+    local_bytes_max: usize,
     /// The stream to the cluster's routes.
     routes: Option<ShardId>,
     flush_locks: FlushLocks,
@@ -45,15 +51,28 @@ impl OutboundStreams {
             .map(ShardId)
             .zip(mailboxes)
             .map(|(to, mailbox)| Stream::new(mailbox, count, config.is_node(to)));
-        Self {
+        let mut outbound = Self {
             me,
             streams: streams.collect(),
             active: StreamSet::EMPTY,
             local: config.local_shards(),
+            local_bytes_max: usize::MAX,
             routes: config.routes_stream(),
             flush_locks,
             retained_from: StreamSet::EMPTY,
             owes_flush: false,
+        };
+        let part = MEMORY_PART * u64::from(config.shards);
+        outbound.limit_local(memory_share(config.mqtt.limits.memory_bytes_max, part));
+        outbound
+    }
+
+    /// At the limit, some stream holds more than an equal part of it. That one's prompt ack wakes this shard.
+    fn limit_local(&mut self, bytes_max: usize) {
+        self.local_bytes_max = bytes_max;
+        let shards = self.local.iter().count();
+        for stream in self.streams.iter_mut().take(shards) {
+            stream.set_prompt_ack_bytes(bytes_max / shards / 2);
         }
     }
 
@@ -71,12 +90,15 @@ impl OutboundStreams {
         self.active.iter().map(|to| (to, &self[to]))
     }
 
-    /// Whether a stream to a local shard is full, which stops all reading. A full stream to a peer holds only the publishers
-    /// that use it.
+    /// Whether a stream to a local shard is full, or all of them together are, which stops all reading. A full stream to a
+    /// peer holds only the publishers that use it.
     #[inline]
     pub(crate) fn is_local_stream_full(&self) -> bool {
-        let mut local = (self.active & self.local).iter();
-        local.any(|to| self[to].is_full())
+        let (mut local, mut bytes) = ((self.active & self.local).iter(), 0);
+        local.any(|to| {
+            bytes += self[to].held_bytes();
+            bytes > self.local_bytes_max || self[to].is_full()
+        })
     }
 
     /// What waits in the streams to this node's shards that have yet to handle a message to retain (bytes).
@@ -240,32 +262,42 @@ mod tests {
     use super::*;
     use corqtt_codec::{MessageRef, Payload, QoS, TopicName};
     use corqtt_port::mailbox;
+    use corqtt_port::routes::CumulativeAck;
 
-    /// Routes the messages to two shards, with a copy for each entry of `copies`. Returns the sizes of each shard's batches.
-    fn batch_sizes(messages: usize, copies: &[u8], retain: bool) -> [Vec<usize>; 2] {
-        let me = ShardId(0);
+    fn to_two_shards(me: ShardId) -> (OutboundStreams, [mailbox::Receiver<ToShard>; 2]) {
         let mailboxes = [mailbox::blocking(), mailbox::blocking()];
         let streams = mailboxes
             .iter()
             .map(|(to, _)| Stream::new(to.clone(), 2, false));
-        let mut outbound = OutboundStreams {
+        let outbound = OutboundStreams {
             me,
             streams: streams.collect(),
             active: StreamSet::EMPTY,
             local: StreamSet::from_bits(0b11),
+            local_bytes_max: usize::MAX,
             routes: None,
             flush_locks: FlushLocks::new(2),
             retained_from: StreamSet::EMPTY,
             owes_flush: false,
         };
-        let message = MessageRef {
+        (outbound, mailboxes.map(|(_, inbox)| inbox))
+    }
+
+    fn message(payload: &[u8], retain: bool) -> MessageRef<'_> {
+        MessageRef {
             topic: TopicName::trusted("topic"),
             qos: QoS::AtMostOnce,
             retain,
             properties: &[],
             expires_at_ms: None,
-            payload: Payload::borrowed(b"x"),
-        };
+            payload: Payload::borrowed(payload),
+        }
+    }
+
+    /// Routes the messages to two shards, with a copy for each entry of `copies`. Returns the sizes of each shard's batches.
+    fn batch_sizes(messages: usize, copies: &[u8], retain: bool) -> [Vec<usize>; 2] {
+        let (me, message) = (ShardId(0), message(b"x", retain));
+        let (mut outbound, inboxes) = to_two_shards(me);
         for _ in 0..messages {
             if retain {
                 outbound.begin_retained();
@@ -276,7 +308,7 @@ mod tests {
             }
         }
         outbound.flush();
-        mailboxes.map(|(_, inbox)| {
+        inboxes.map(|inbox| {
             let mut received = Vec::new();
             inbox.wait(&mut received, None);
             let sizes = received.iter().map(|message| match message {
@@ -285,6 +317,30 @@ mod tests {
             });
             sizes.collect()
         })
+    }
+
+    #[test]
+    fn streams_that_are_full_together_stop_the_reading_until_a_prompt_ack() {
+        let me = ShardId(0);
+        let (mut outbound, inboxes) = to_two_shards(me);
+        outbound.limit_local(1500);
+        for (to, is_full) in [(ShardId(0), false), (ShardId(1), true)] {
+            outbound[to].push_publish(me, &message(&[0; 1000], false), 0, true, &[], false, None);
+            outbound.flush();
+            assert_eq!(outbound.is_local_stream_full(), is_full);
+            assert!(!outbound[to].is_full(), "no QoS 0 message is dropped");
+        }
+        let mut sent = Vec::new();
+        inboxes[1].drain(&mut sent);
+        assert!(matches!(&sent[..], [ToShard::Batch(batch)] if batch.is_awaited));
+        let ack = CumulativeAck {
+            from: ShardId(1),
+            upto: 1,
+            kept: 0,
+            refused: Vec::new(),
+        };
+        outbound[ack.from].handle_ack(&ack, &mut Vec::new());
+        assert!(!outbound.is_local_stream_full());
     }
 
     #[test]

@@ -94,6 +94,8 @@ pub(crate) struct Stream {
     /// The lowest Raft index at which a message of the unsent batch was matched.
     batch_floor: u64,
     held_bytes: usize,
+    /// Above so many `held_bytes`, a batch asks for a prompt ack.
+    prompt_ack_bytes: usize,
     /// Bytes of all batches that are released.
     released_bytes: u64,
 }
@@ -124,8 +126,18 @@ impl Stream {
             held: VecDeque::new(),
             batch_floor: u64::MAX,
             held_bytes: 0,
+            prompt_ack_bytes: usize::MAX,
             released_bytes: 0,
         }
+    }
+
+    pub(super) const fn set_prompt_ack_bytes(&mut self, bytes: usize) {
+        self.prompt_ack_bytes = bytes;
+    }
+
+    /// Bytes of the sent batches that are not [released](Self::released).
+    pub(super) const fn held_bytes(&self) -> usize {
+        self.held_bytes
     }
 
     /// Items up to this one take no more memory: a shard has handled them, or a peer has made them durable.
@@ -518,7 +530,7 @@ impl Stream {
         self.held.push_back((self.next - 1, bytes, floor));
         self.held_bytes += bytes;
         // asks for a prompt ack before the stream fills up and stops the connections
-        batch.is_awaited |= self.is_half_full();
+        batch.is_awaited |= self.is_half_full() || self.held_bytes > self.prompt_ack_bytes;
         self.to.push_quietly(ToShard::Batch(batch));
         self.owes_wake = true;
     }

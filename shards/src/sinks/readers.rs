@@ -10,9 +10,6 @@ use futures_channel::mpsc::UnboundedSender;
 use crate::caller::{Outcome, ReplyTo, reply};
 use crate::slot::ConnectionSlot;
 
-/// A reader gets no further page while it has so much: two batches of the largest size.
-const READ_BYTES_MAX: usize = 8 << 20;
-
 /// From a sink's reader to the shard of its session.
 #[derive(Debug)]
 pub enum SinkRequest {
@@ -47,6 +44,8 @@ pub(crate) struct SinkReader {
     is_paused: bool,
     /// Of the copies that the reader has got and has not finished.
     read_bytes: usize,
+    /// It gets no further page while it has so much.
+    read_bytes_max: usize,
 }
 
 impl SinkReader {
@@ -70,7 +69,7 @@ impl SinkReader {
 
     /// The most copies that the session may have in flight.
     pub(crate) const fn window(&self) -> u16 {
-        match self.is_paused || self.read_bytes >= READ_BYTES_MAX {
+        match self.is_paused || self.read_bytes >= self.read_bytes_max {
             true => 0,
             false => u16::MAX,
         }
@@ -84,7 +83,13 @@ pub(crate) struct SinkReaders {
 }
 
 impl SinkReaders {
-    pub(crate) fn add(&mut self, client_id: Arc<str>, connection: ConnectionSlot, to: SinkPorts) {
+    pub(crate) fn add(
+        &mut self,
+        client_id: Arc<str>,
+        connection: ConnectionSlot,
+        to: SinkPorts,
+        read_bytes_max: usize,
+    ) {
         self.readers.push(SinkReader {
             client_id,
             connection,
@@ -93,6 +98,7 @@ impl SinkReaders {
             ended: to.ended,
             is_paused: true,
             read_bytes: 0,
+            read_bytes_max,
         });
     }
 

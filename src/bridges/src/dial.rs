@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use corqtt_codec::{Connect, PropertiesBuf, QoS, ReasonCode, UserProperties, Version};
 use corqtt_platform::blocking::blocking;
+use corqtt_platform::memory;
 use corqtt_port::locks::lock;
 use corqtt_settings::bridges::{Endpoint, MqttBridgeSettings};
 use corqtt_settings::{Address, Host, side_file};
@@ -39,7 +40,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 const INFLIGHT_DEFAULT: usize = 2048;
 /// mosquitto's default `max_inflight_messages`. MQTT 3 cannot announce such a limit, nor refuse what exceeds it.
 const MQTT3_QOS2_INFLIGHT: usize = 20;
-const WEBSOCKET_MESSAGE_BYTES_MIN: usize = 64 << 20;
+/// A WebSocket message is held whole. It may have so many bytes, but at most 1/`WEBSOCKET_MESSAGE_PART` of `memory-max`. Two
+/// packets of the largest size always fit.
+const WEBSOCKET_MESSAGE_BYTES: usize = 64 << 20;
+const WEBSOCKET_MESSAGE_PART: u64 = 8;
 
 /// A connection that the remote has accepted.
 pub(super) struct Dialed {
@@ -231,8 +235,8 @@ impl Dialer {
             };
             let request =
                 ClientRequestBuilder::new(url.expose().parse()?).with_sub_protocol("mqtt");
-            let bytes_max =
-                Some(WEBSOCKET_MESSAGE_BYTES_MIN.max(2 * self.local.packet_bytes_max as usize));
+            let share = memory::share(WEBSOCKET_MESSAGE_PART).min(WEBSOCKET_MESSAGE_BYTES);
+            let bytes_max = Some(share.max(2 * self.local.packet_bytes_max as usize));
             let config = WebSocketConfig::default()
                 .max_message_size(bytes_max)
                 .max_frame_size(bytes_max);

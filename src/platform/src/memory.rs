@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{LazyLock, OnceLock};
 
 use corqtt_settings::Limit;
-use corqtt_shards::RESIDENT_CODE_BYTES;
+use corqtt_shards::{RESIDENT_CODE_BYTES, memory_share};
 
 /// Allocations of at least this size are mapped separately unless the heap has room. Mapped blocks return to the kernel as
 /// soon as they are freed.
@@ -97,9 +97,15 @@ pub fn limit(setting: Limit) -> u64 {
 /// The [`limit`] of a broker that has the process to itself.
 static PROCESS_LIMIT: OnceLock<u64> = OnceLock::new();
 
-/// Makes `memory-max` the measure of [`room`]. An embedded broker does not call this, since the memory is its host's.
+/// Makes `memory-max` the measure of [`room`] and [`share`]. An embedded broker does not call this, since the memory is its host's.
 pub fn set_process_limit(setting: Limit) {
     PROCESS_LIMIT.get_or_init(|| limit(setting));
+}
+
+/// 1/`part` of `memory-max` (bytes), for a buffer outside the shards; `usize::MAX` if there is no limit.
+#[must_use]
+pub fn share(part: u64) -> usize {
+    memory_share(PROCESS_LIMIT.get().copied().unwrap_or(0), part)
 }
 
 /// The bytes that a large task outside the shards may still take; `None` if there is no limit.

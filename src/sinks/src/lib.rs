@@ -30,6 +30,8 @@ pub use self::preview::{Cell, Preview, preview};
 
 /// What the items of one message may come to. Each can repeat the whole payload.
 const ITEMS_BYTES_MAX: usize = 16 << 20;
+/// A request takes no further message above this part of `memory-max`. Its rows are copied up to three times on their way.
+const REQUEST_PART: u64 = 32;
 
 /// Why a batch has to be written again. No message is at fault.
 #[derive(Clone, Debug)]

@@ -3,12 +3,13 @@
 
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from harness import LARGE_DEADLINE, V5
 from harness.broker import resident_bytes
-from harness.sessions import admitted
+from harness.sessions import admitted, resumed
 from harness.site import Site, dropped
 from harness.wire import publish
 
@@ -55,3 +56,27 @@ def test_what_waits_for_a_paused_node_stays_within_it(tmp_path):
             peak = max(peak, resident_bytes(source.process.pid, "RssAnon"))
         assert dropped([source], "lane-full") > 0
         assert peak < 96 * MIB - CODE_BYTES
+
+
+class SmallFirstNode(Site):
+    def settings_of(self, place):
+        return {"mqtt": {"limits": {"memory-max": "96MiB"}}} if place == 0 else {}
+
+
+@pytest.mark.full
+@pytest.mark.timeout(300)
+def test_sessions_that_share_a_message_are_handed_over_within_it(tmp_path):
+    with SmallFirstNode(tmp_path / "site", 3) as site:
+        giver, taker, _ = site.nodes
+        names, payload = [f"device-{number}" for number in range(100)], os.urandom(MIB)
+        devices = [admitted(giver, V5, name)[0] for name in names]
+        for device in devices:
+            device.subscribe("firmware", 1)
+        assert admitted(giver, V5, "publisher", clean=True, block=None)[0].publish("firmware", payload, qos=1).reason == 0
+        # a message in flight stays in memory, and goes into the copy of each session
+        for device in devices:
+            device.expect_message(acknowledge=False)
+        before = resident_bytes(giver.process.pid, "VmHWM")
+        with ThreadPoolExecutor(len(names)) as pool:
+            assert all(pool.map(lambda name: resumed(taker, V5, name).expect_message().payload == payload, names))
+        assert resident_bytes(giver.process.pid, "VmHWM") - before < 40 * MIB

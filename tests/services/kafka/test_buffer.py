@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The queue while no Kafka is there: its limits, its policies, and restarts of the broker."""
 
+import socket
+
 import pytest
 
-from harness import LARGE_DEADLINE, V311
+from harness import DEADLINE, LARGE_DEADLINE, V311
 from harness.broker import resident_bytes
 from harness.outputs.kafka_bridge import await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered
+from harness.transport import LOOPBACK
 from harness.waiting import await_fact
 from harness.wire import publish
 
@@ -100,6 +103,26 @@ def test_a_full_store_refuses_publishes_and_loses_none(kafka, gate, bridged, cli
     await_fact(lambda: one.publish("a", numbered(count), qos=1).reason == 0x10, "publishes are taken again")
     await_empty(broker)
     assert numbers_of(kafka.read(bridge.topic)) == list(range(count + 1))
+
+
+@pytest.mark.full
+def test_the_records_behind_a_full_store_keep_to_their_part_of_the_memory(gate, bridged, client):
+    conf = "mqtt: {limits: {store-bytes: 4MiB, queued-bytes: 0, memory-max: 64MiB}}"
+    broker, _ = bridged(gate.address, conf=conf, shards=4, is_async=True)
+    one = client(broker)
+    for number in range(1000):
+        assert one.publish("a", numbered(number, 50_000), qos=1).reason == 0x10
+    # 8 MiB for pages, and 2 MiB for one shard's overflow
+    assert broker.metric("corqtt_held_bytes") < 12 * MIB
+
+
+def test_an_answer_that_is_too_large_for_the_memory_is_not_read(bridged):
+    with socket.create_server((LOOPBACK, 0)) as server:
+        server.settimeout(DEADLINE)
+        broker, _ = bridged(f"{LOOPBACK}:{server.getsockname()[1]}", conf="mqtt: {limits: {memory-max: 64MiB}}")
+        with server.accept()[0] as connection:
+            connection.sendall((60 * MIB).to_bytes(4))
+            broker.await_line("needs a larger mqtt.limits.memory-max")
 
 
 def test_a_stop_without_kafka_leaves_the_records_in_the_store_for_the_next_start(kafka, gate, bridged, client, spawn):

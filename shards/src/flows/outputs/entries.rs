@@ -90,8 +90,11 @@ impl Shard {
             self.measure_outputs();
         }
         let feed = self.observers.open_feed();
-        feed.chunks_mut()
-            .set_store(self.persistence.is_full(), self.outputs.overflow_bytes());
+        feed.chunks_mut().set_store(
+            self.persistence.is_full(),
+            self.outputs.overflow_bytes(),
+            &self.config,
+        );
         feed.tell_ledger();
         if !awaiting.is_empty() {
             self.await_spools(Claim::OfEvents, awaiting);

@@ -15,6 +15,7 @@ use corqtt_topics::Subscription;
 
 use crate::caller::reply;
 use crate::flows::route::answers::Answers;
+use crate::limits::memory::memory_share;
 use crate::net::connection::{BRIDGE_LISTENER, Stage};
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
@@ -22,6 +23,10 @@ use crate::sinks::{SinkPorts, SinkRequest, queue_topic};
 use crate::slot::ConnectionSlot;
 use crate::socket::listener::Peer;
 use crate::waiter::Waiter;
+
+/// How far a reader may be ahead: two batches of the largest size, and at most 1/`READ_PART` of `memory-max`.
+const READ_BYTES_MAX: usize = 8 << 20;
+const READ_PART: u64 = 32;
 
 impl Shard {
     pub(crate) fn handle_sink_request(&mut self, client_id: Arc<str>, request: SinkRequest) {
@@ -54,7 +59,9 @@ impl Shard {
         self.connection_deadline(slot, deadline_ms);
         self.connections.put_handed_off(slot, &terms_of(&client_id));
         self.connections.make_ready(slot);
-        self.sink_readers.add(client_id, slot, ports);
+        let share = memory_share(self.config.mqtt.limits.memory_bytes_max, READ_PART);
+        self.sink_readers
+            .add(client_id, slot, ports, share.min(READ_BYTES_MAX));
     }
 
     /// Follows the admission, before the session sends anything.

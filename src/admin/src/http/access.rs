@@ -22,10 +22,12 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use corqtt_login::LocalToken;
+use corqtt_platform::memory;
 use corqtt_settings::{Host, HttpSettings, LoginSettings};
 use futures_util::StreamExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use super::body_budget::BodyBudget;
 use super::caller::{self, Credential, Remote};
 use super::cors::Cors;
 use super::error::Failure;
@@ -36,6 +38,8 @@ use super::sources::Sources;
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// The body limit of the routes that take passwords.
 const ACCOUNT_BODY_BYTES_MAX: usize = 8 << 10;
+/// An import takes six times the size of its file, so one above this part of `memory-max` is refused unread.
+const IMPORT_PART: u64 = 6;
 /// How often the token of a stream of events is checked again.
 const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 
@@ -93,6 +97,7 @@ pub(crate) struct Access {
     local_callers: LocalCallers,
     has_public_metrics: bool,
     cors: Cors,
+    bodies: BodyBudget,
 }
 
 impl Access {
@@ -112,6 +117,7 @@ impl Access {
             local_callers,
             has_public_metrics: login.has_public_metrics,
             cors: Cors::new(&login.allowed_origins).context("dashboard.allowed-origins")?,
+            bodies: BodyBudget::new(),
         })
     }
 
@@ -281,7 +287,7 @@ async fn check_and_forward(
         .as_ref()
         .is_some_and(|it| it.as_str() == "/api/v1/auth/import")
     {
-        corqtt_auth::user_table::BYTES_MAX
+        memory::share(IMPORT_PART).min(corqtt_auth::user_table::BYTES_MAX)
     } else {
         BODY_BYTES_MAX
     };
@@ -329,7 +335,7 @@ async fn check_and_forward(
         uri,
         status: None,
     };
-    let response = next.run(request).await;
+    let response = access.bodies.run(request, bytes_max, next).await;
     line.status = Some(response.status());
     response
 }

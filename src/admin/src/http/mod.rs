@@ -10,6 +10,7 @@ pub(crate) mod api;
 mod api_state;
 mod auth_users;
 mod backup_source;
+mod body_budget;
 mod caller;
 mod confinement;
 mod cors;

@@ -42,6 +42,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use self::roster::RosterFile;
 use corqtt_platform::activity::Activity;
 use corqtt_platform::ending;
+use corqtt_platform::memory;
 use corqtt_platform::polled;
 use corqtt_platform::random;
 use corqtt_settings::reload::Outcome;
@@ -400,6 +401,7 @@ pub fn member(
     settings: &ClusterSettings,
     ready: mpsc::Sender<()>,
 ) -> anyhow::Result<Arc<Member>> {
+    const GIVING_PART: u64 = 8;
     let settings = MemberSettings {
         shards: u8::try_from(node.inboxes.len()).context("too many shards")?,
         nodes: NODES_MAX,
@@ -409,6 +411,7 @@ pub fn member(
         drain_timeout: node.drain_timeout,
         link_stall: settings.link_stall,
         holder_timeout: settings.holder_timeout,
+        giving_bytes_max: memory::share(GIVING_PART),
         minority_start: settings.minority_start,
         lease: mailboxes.lease.clone(),
         copies: node.replica,

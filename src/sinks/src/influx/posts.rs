@@ -2,6 +2,7 @@
 //! The requests of one batch. InfluxDB 3 accepts requests only once a second, so several are under way at a time.
 
 use corqtt_platform::delivery::{NotAccepted, Reply};
+use corqtt_platform::memory;
 use corqtt_settings::sinks::Source;
 use corqtt_shards::sinks::SinkCopy;
 use futures_util::future::LocalBoxFuture;
@@ -11,7 +12,7 @@ use reqwest::StatusCode;
 use super::line::Points;
 use super::{Answer, Influx};
 use crate::encoded::{Encoded, stamp_for};
-use crate::{Failure, Written};
+use crate::{Failure, REQUEST_PART, Written};
 
 /// A line can be hundreds of times as long as its payload. Messages behind so much text are left for the next request.
 const TEXT_BYTES_MAX: usize = 8 << 20;
@@ -100,9 +101,10 @@ impl<'a> Posts<'a> {
 
     fn encode(&self, batch: &[usize]) -> (Encoded, String) {
         let (database, mut encoded, mut text) = (self.database, Encoded::default(), String::new());
+        let bytes_max = memory::share(REQUEST_PART).min(TEXT_BYTES_MAX);
         for copy in batch.iter().map(|at| &self.copies[*at]) {
             let (start, mut points) = (text.len(), Points::new(&database.target, &database.zone));
-            if start >= TEXT_BYTES_MAX {
+            if start >= bytes_max {
                 break;
             }
             let count = stamp_for(database.tenant.as_deref(), copy).and_then(|stamp| {

@@ -2,10 +2,12 @@
 //! Encodes the new messages of a request as rows, a few at a time, so that the server reads the first while the rest are made.
 
 use bytes::Bytes;
+use corqtt_platform::memory;
 use corqtt_settings::sinks::Selection;
 use corqtt_shards::sinks::{Id, SinkCopy};
 
 use super::layout::Layout;
+use crate::REQUEST_PART;
 use crate::encoded::{Encoded, stamp_for};
 use crate::progress::Progress;
 use crate::reading::select;
@@ -69,8 +71,9 @@ impl<'a> Rows<'a> {
         let first = self.encoded.count();
         self.bytes += self.chunk.len();
         self.chunk.clear();
+        let bytes_max = memory::share(REQUEST_PART).min(BYTES_MAX);
         for at in self.batch[first..].iter().take(CHUNK_MESSAGES) {
-            if self.bytes + self.chunk.len() < BYTES_MAX {
+            if self.bytes + self.chunk.len() < bytes_max {
                 self.encode(&self.copies[*at]);
             }
         }

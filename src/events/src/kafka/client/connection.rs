@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use bytes::{BufMut, Bytes, BytesMut};
-use corqtt_platform::dial;
+use corqtt_platform::{dial, memory};
 use futures_util::FutureExt;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
@@ -27,6 +27,8 @@ use crate::kafka::config::KafkaOptions;
 const CLIENT_ID: &str = "corqtt";
 /// Far above the metadata of one topic, and below what a TLS alert or an HTTP answer looks like as a size.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// A response may take this part of `memory-max`.
+const RESPONSE_PART: u64 = 16;
 const SIZE_FIELD_BYTES: usize = size_of::<u32>();
 
 trait Stream: AsyncRead + AsyncWrite + Debug + Unpin {}
@@ -246,6 +248,10 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> 
     let bytes = reader.read_u32().await? as usize;
     if bytes > RESPONSE_BYTES_MAX {
         let text = "the answer is not in Kafka's protocol; the listener may need TLS";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+    }
+    if bytes > memory::share(RESPONSE_PART) {
+        let text = format!("an answer of {bytes} bytes needs a larger mqtt.limits.memory-max");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     let mut body = vec![0; bytes];
