@@ -14,7 +14,7 @@ use corqtt_codec::{
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::{self, Message};
 
 /// The size of a read, and of a WebSocket frame that is sent.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -40,7 +40,7 @@ impl Stream {
             }
             Self::WebSocket(socket) => match ready!(socket.poll_next_unpin(cx))
                 .transpose()
-                .map_err(io::Error::other)?
+                .map_err(unreadable)?
             {
                 Some(Message::Binary(bytes)) => {
                     input.extend_from_slice(&bytes);
@@ -75,6 +75,17 @@ impl Stream {
             Self::WebSocket(socket) => socket.poll_flush_unpin(cx).map_err(io::Error::other),
         }
     }
+}
+
+/// A WebSocket message above its limit gets the kind `FileTooLarge`, and a text for the operator.
+fn unreadable(error: tungstenite::Error) -> io::Error {
+    let tungstenite::Error::Capacity(size) = error else {
+        return io::Error::other(error);
+    };
+    let text = format!(
+        "the remote's WebSocket message is too large ({size}); raise maximum-packet-size and memory-max, or connect without WebSocket"
+    );
+    io::Error::new(io::ErrorKind::FileTooLarge, text)
 }
 
 /// A packet from a broker.

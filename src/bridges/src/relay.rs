@@ -9,6 +9,7 @@ mod resending;
 mod session;
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -257,8 +258,11 @@ impl<'a> Relay<'a> {
         } else {
             "its permissions for the rules, or set notifications: false"
         };
-        let closed = |_| Lost::Remote {
-            why: format!("the connection was closed; if this repeats, check {advice}"),
+        let closed = |error: io::Error| Lost::Remote {
+            why: match error.kind() {
+                io::ErrorKind::FileTooLarge => error.to_string(),
+                _ => format!("the connection was closed; if this repeats, check {advice}"),
+            },
             blame: Blame::InFlight,
         };
         let remote = remote.link.poll_exchange(cx, reads).map_err(closed)?;

@@ -34,4 +34,4 @@ def test_a_websocket_message_that_is_too_large_for_it_is_not_read(spawn):
             # the start of the CONNECT
             assert request.read(1)
             remote.sendall(CONNACK_FRAME + BINARY_WITH_LONG_LENGTH + (60 << 20).to_bytes(8))
-            broker.await_line("Message too long")
+            broker.await_line("WebSocket message is too large")
