@@ -35,6 +35,8 @@ impl ProtocolLevel {
     pub(crate) const RELEASED_JOBS: Self = Self(11);
     /// A node answers a pre-vote. The peer's own level decides, since a restarted node may have stored a lower one.
     pub(crate) const PRE_VOTE: Self = Self(11);
+    /// A page of a moving queue comes without the large payloads that its new holder has.
+    pub(crate) const KNOWN_PAYLOADS: Self = Self(11);
 }
 
 /// The levels that have changed the state machine. They stay for good, because a stored log replays under the rules of its time.

@@ -27,6 +27,7 @@ mod invariants;
 mod orphans;
 mod outbox_page;
 mod pages;
+mod payloads;
 mod room;
 mod spools;
 mod stop;
@@ -208,6 +209,14 @@ pub(crate) enum Question {
     SilentFor { node: NodeId, time: Duration },
     /// The sender gives everything away: choose it no more as the home of an ordered group.
     Leaving,
+    /// As [`Self::Queue`], without the `known` payloads. The page follows the digests of its large payloads.
+    QueueExcept {
+        client_id: CompactString,
+        began: u64,
+        after: u64,
+        cut: Option<u64>,
+        known: Vec<payloads::Digest>,
+    },
 }
 
 /// The successful answer to a [`Question`].
@@ -373,7 +382,17 @@ impl HandOvers {
                     began,
                     after,
                     cut,
-                } => self.give_page(&client_id, began, after, cut).await,
+                } => self.give_page(&client_id, began, after, cut, None).await,
+                Question::QueueExcept {
+                    client_id,
+                    began,
+                    after,
+                    cut,
+                    known,
+                } => {
+                    self.give_page(&client_id, began, after, cut, Some(&known))
+                        .await
+                }
                 Question::Floor { wanted } => {
                     Ok(Response::Floor(self.floor(Some(peer), wanted).await))
                 }
@@ -443,6 +462,7 @@ impl HandOvers {
             next_tick(TIDY_PERIOD).await;
             self.watch_links();
             self.pages.forget_old_waiting();
+            self.pages.payloads.forget_old();
             if self.has_current_tables() {
                 let left = self.tidy().await;
                 self.forwarding_until.store(left.until, Ordering::Relaxed);

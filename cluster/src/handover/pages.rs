@@ -21,8 +21,11 @@ use corqtt_wire::{decode_page, encode_page};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::Instant;
 
+use super::payloads::{Digest, Digests, Payloads};
 use super::{HandOverError, HandOvers, Outcome, Question, Response, in_time};
 use crate::entry::{NodeId, Stage};
+use crate::level::ProtocolLevel;
+use crate::raft::wire;
 
 /// How many moves read and store a page at a time: those that a client waits for, and as many others.
 const PAGES_AT_ONCE: usize = 4;
@@ -42,6 +45,7 @@ pub(super) struct Pages {
     waiting: Mutex<BTreeMap<CompactString, Instant>>,
     /// For moves that no client waits for, and for the others.
     permits: [Semaphore; 2],
+    pub(super) payloads: Payloads,
 }
 
 #[derive(Debug)]
@@ -57,6 +61,7 @@ impl Default for Pages {
             asking: Mutex::default(),
             waiting: Mutex::default(),
             permits: [(); 2].map(|()| Semaphore::new(PAGES_AT_ONCE)),
+            payloads: Payloads::default(),
         }
     }
 }
@@ -216,17 +221,20 @@ impl HandOvers {
         }
     }
 
-    /// Answers [`Question::Queue`].
+    /// Answers [`Question::Queue`], or with `known` [`Question::QueueExcept`].
     pub(super) async fn give_page(
         &self,
         client_id: &str,
         began: u64,
         after: u64,
         cut: Option<u64>,
+        known: Option<&[Digest]>,
     ) -> Outcome<Response> {
-        let page = self.read_page(client_id, began, after, cut).await?;
-        let page = encode_page(&page, self.holder.calendar.now_ms());
-        self.first_page_of_queue(began, client_id, page, cut.is_none())
+        let mut page = self.read_page(client_id, began, after, cut).await?;
+        let digests = known.map(|known| self.pages.payloads.leave_out(&mut page, known));
+        let mut answer = digests.as_ref().map(wire::written).unwrap_or_default();
+        answer.extend(encode_page(&page, self.holder.calendar.now_ms()));
+        self.first_page_of_queue(began, client_id, answer, cut.is_none())
     }
 
     /// Aborts a move from this node that is still copying its queue, for a client that has come back here. A client behind a
@@ -252,17 +260,7 @@ impl HandOvers {
         (began, cut): (u64, Option<u64>),
         received: &mut Received,
     ) -> Outcome<()> {
-        let read = move |after| async move {
-            let question = Question::Queue {
-                client_id: client_id.into(),
-                began,
-                after,
-                cut,
-            };
-            let (page, _) = self.read(from, client_id, began, question).await?;
-            let page = decode_page(&page, self.holder.calendar.now_ms());
-            page.map_err(|_| HandOverError::Unreadable)
-        };
+        let read = move |after| self.fetch_page(from, client_id, (began, cut), after);
         let mut previous = usize::MAX;
         for _ in 0..PASSES_MAX {
             let pages = self.copy_pages(client_id, began, received, read).await?;
@@ -272,6 +270,43 @@ impl HandOvers {
             previous = pages;
         }
         Ok(())
+    }
+
+    async fn fetch_page(
+        &self,
+        from: NodeId,
+        client_id: &str,
+        (began, cut): (u64, Option<u64>),
+        after: u64,
+    ) -> Outcome<MovingPage> {
+        let has_digests = self.proposer.protocol_level() >= ProtocolLevel::KNOWN_PAYLOADS;
+        let known = self.pages.payloads.known();
+        let question = match has_digests {
+            true => Question::QueueExcept {
+                client_id: client_id.into(),
+                began,
+                after,
+                cut,
+                known: known.keys().copied().collect(),
+            },
+            false => Question::Queue {
+                client_id: client_id.into(),
+                began,
+                after,
+                cut,
+            },
+        };
+        let (answer, _) = self.read(from, client_id, began, question).await?;
+        let decoded = || {
+            let (digests, page) = match has_digests {
+                true => postcard::take_from_bytes::<Digests>(&answer).ok()?,
+                false => (Digests::new(), &answer[..]),
+            };
+            let mut page = decode_page(page, self.holder.calendar.now_ms()).ok()?;
+            self.pages.payloads.put_back(&mut page, &digests, &known)?;
+            Some(page)
+        };
+        decoded().ok_or(HandOverError::Unreadable)
     }
 
     /// Stores the pages that `read` gives, up to one that is the last. Returns their number.
