@@ -75,10 +75,12 @@ def test_qos_2_that_a_lagging_peer_refuses_for_one_queue_is_not_doubled_in_anoth
     with lagging:
         refused.send(publish(V5, f"{topic}/both", b"sent", qos=2, pid=1))
         assert watcher.expect_message().payload == b"sent"
-        assert publisher.publish(f"{topic}/roomy", b"behind", qos=1).reason == 0
+        refused.send(publish(V5, f"{topic}/roomy", b"behind", qos=1, pid=2))
+        await_held(cluster.nodes[sender], [f"node{receiver + 1}"], messages=2)
         assert publisher.publish(f"{topic}/roomy", b"unsent", qos=2).reason == 0
         assert is_unanswered(refused, 0)
     assert refused.expect(PUBREC).reason == QUOTA_EXCEEDED
+    assert refused.expect(PUBACK).reason == 0
     await_held(cluster.nodes[sender], [])
     found = payloads_so_far(resumed(cluster.nodes[receiver], V5, roomy), publisher, f"{topic}/roomy", 2)
     assert found == [b"sent", b"behind", b"unsent"]

@@ -27,6 +27,7 @@ struct Spill {
     stalled_ms: u64,
     /// The peer may refuse any entry, and not only a tenant's.
     queues_refuse: bool,
+    is_lagging: bool,
 }
 
 impl Outboxes {
@@ -104,6 +105,7 @@ impl Spill {
             upto_ms: u64::MAX,
             stalled_ms: u64::MAX,
             queues_refuse,
+            is_lagging: false,
         }
     }
 
@@ -126,6 +128,7 @@ impl Spill {
             upto_ms,
             stalled_ms,
             queues_refuse,
+            is_lagging,
         }
     }
 }
@@ -167,7 +170,7 @@ impl Outbox {
             self.doubts += 1;
         }
         let needs_peer = waiter.is_some() && record.retained.is_some()
-            || is_refusable && record.message.qos == QoS::ExactlyOnce;
+            || is_refusable && (spill.is_lagging || record.message.qos == QoS::ExactlyOnce);
         if needs_peer && record.at_ms > spill.stalled_ms {
             let at_ms = record.at_ms;
             self.withheld.insert(record.id, Withheld { at_ms, waiter });

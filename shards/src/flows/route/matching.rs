@@ -348,6 +348,7 @@ impl Shard {
             }
         };
         let is_node_local = corqtt_topics::is_node_local(outgoing.message().topic.as_str());
+        let qos = outgoing.message().qos;
         let mut choose_again = |this: &mut Self, among| {
             this.leave_to_shard(&group.filter, outgoing, publisher, among, routed)
                 || this.deliver_to_group(&group.filter, outgoing, publisher, &[], among, routed)
@@ -356,8 +357,13 @@ impl Shard {
             return GroupRoute::Stream(shard);
         }
         let reachable = self.reachable();
-        // a group prefers a member on a peer that keeps up to one on a lagging peer, and that to one on a peer that is down
-        let mut preferred = [reachable - self.outboxes.lagging(), reachable]
+        // A group prefers a connected member on a peer that keeps up to one on a lagging peer, and that to one on a peer that is
+        // down. QoS 0 stays with a lagging peer, since nothing else keeps the order of its keys.
+        let keeping_up = reachable - self.outboxes.lagging();
+        let is_avoided = !keeping_up.contains(shard)
+            && qos > QoS::AtMostOnce
+            && !(keeping_up & self.router.topics().online_streams(&group.filter)).is_empty();
+        let mut preferred = [if is_avoided { keeping_up } else { reachable }, reachable]
             .into_iter()
             .take_while(|among| !among.contains(shard));
         if is_node_local {

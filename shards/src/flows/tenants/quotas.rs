@@ -210,6 +210,8 @@ impl Shard {
             // the old holder decides: it has the message too, so a refusal here would have it delivered twice
             _ if self.hand_overs.is_shadow(session) => true,
             true if outgoing.is_transfer() => true,
+            // its publisher was acknowledged by an outbox, which `outbox-bytes` bounds
+            true if outgoing.is_acknowledged() && routed.label.is_some() => true,
             // it may be a will
             true if is_for_group => tenant.used(quota) + bytes <= 2 * limit,
             // it was acknowledged in an outbox, which `outbox-bytes` bounds, or in a session that has moved
