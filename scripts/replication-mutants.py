@@ -74,7 +74,7 @@ MUTANTS = {
     ),
     "death-races-grant": (DETECTOR, "!tenure.refused.contains_key(&node)", "tenure.term > 0", JUDGED + "gets_no_lease_until"),
     "death-of-unlinked-with-lease": (DETECTOR, "if is_granted {", "if is_granted && is_linked {", JUDGED + "goes_on_asking"),
-    "death-by-old-proof": (DETECTOR, "signs.crashed) < Some(member.boot)", "signs.crashed).is_none()", JUDGED + "proof_of_a_crash"),
+    "death-by-old-proof": (DETECTOR, "boot >= member.boot &&", "boot.0 > 0 &&", JUDGED + "proof_of_a_crash"),
     "death-repeated": (
         "cluster/src/machine/mod.rs",
         "if !self.is_running(node, incarnation) {",

@@ -72,8 +72,8 @@ struct Signs {
     /// The last request while the leader had a link to the member, which needs that link for the log.
     served_at: Option<Instant>,
     hung_at: Option<Instant>,
-    /// The process of this incarnation, and of all earlier ones, has ended.
-    crashed: Option<Incarnation>,
+    /// The last notice that the process of this incarnation, and of all earlier ones, has ended.
+    crashed: Option<(Incarnation, Instant)>,
     /// Since the last request: the member's connected persistent clients, once counted, and how many wait elsewhere.
     connected: Option<usize>,
     waiting: usize,
@@ -145,8 +145,8 @@ impl Detector {
         self.members.entry(node).or_default().hung_at = Some(now);
     }
 
-    pub(super) fn handle_crash(&mut self, node: NodeId, boot: Incarnation) {
-        self.members.entry(node).or_default().crashed = Some(boot);
+    pub(super) fn handle_crash(&mut self, node: NodeId, boot: Incarnation, now: Instant) {
+        self.members.entry(node).or_default().crashed = Some((boot, now));
     }
 
     /// Notes how many of a member's connected clients wait at other nodes. `count_connected` is called once for each silence.
@@ -255,7 +255,8 @@ impl Detector {
             }
         };
         match member.adopter {
-            Some(adopter) if self.has_hung_disk(node, now) => Some(Failure::HungDisk(adopter)),
+            // a hung Raft log also stops the node's requests
+            adopter if self.has_hung_disk(node, now) => adopter.map(Failure::HungDisk),
             Some(adopter) if is_awaited && self.is_overdue(node, now) => {
                 Some(Failure::ClientsWait(adopter))
             }
@@ -269,8 +270,10 @@ impl Detector {
         let since = self.tenure.as_ref().map_or(now, |tenure| tenure.since);
         let granted_at = signs.and_then(|signs| signs.granted_at);
         let asked_at = granted_at.map_or(since, |at| at.max(since));
-        signs.and_then(|signs| signs.crashed) < Some(member.boot)
-            && now < asked_at + self.timeouts.lease.mul_f64(LEASES_TO_SETTLE)
+        // only the leader gets the request that voids a notice, so the others let it expire
+        let has_crashed = (signs.and_then(|signs| signs.crashed))
+            .is_some_and(|(boot, at)| boot >= member.boot && now < at + self.timeouts.dead_node);
+        !has_crashed && now < asked_at + self.timeouts.lease.mul_f64(LEASES_TO_SETTLE)
     }
 }
 

@@ -24,7 +24,7 @@ use crate::machine::Machine;
 use crate::replication::MainRaft;
 use crate::tick::{TICK, next_tick};
 
-/// The pause between two probes, which take turns among the directories.
+/// The pause between two probes.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 /// The probe's file has this name only for a moment.
 const PROBE_FILE: &str = "PROBE";
@@ -97,11 +97,10 @@ async fn probe(
     mut stopped: oneshot::Receiver<()>,
 ) {
     let mut open = [None, None];
-    for turn in (0..directories.len()).cycle() {
-        if timeout(PROBE_PERIOD, &mut stopped).await.is_ok() {
-            return;
+    while timeout(PROBE_PERIOD, &mut stopped).await.is_err() {
+        for (directory, open) in directories.iter().zip(&mut open) {
+            drop(write_and_sync(directory, open));
         }
-        drop(write_and_sync(&directories[turn], &mut open[turn]));
         ended.fetch_add(1, Relaxed);
     }
 }

@@ -32,7 +32,8 @@ struct View<'a> {
 }
 
 impl Shared {
-    pub(super) async fn watch_quorum(self: Arc<Self>) {
+    /// Logs each new leader, and what this node waits for while it has none.
+    pub(super) async fn log_leaders(self: Arc<Self>) {
         let mut led_by = None;
         let mut leaderless = Leaderless::new(Instant::now());
         loop {

@@ -291,7 +291,7 @@ impl Opened {
                 .clone()
                 .publish_cluster_id(gossip.clone(), local_node.clone()),
         );
-        tasks.spawn(shared.clone().watch_quorum());
+        tasks.spawn(shared.clone().log_leaders());
         tasks.spawn(shared.clone().watch_link_health());
         let batching = shared.clone();
         tasks.spawn(async move { batching.batcher.run().await });

@@ -9,7 +9,7 @@ use std::time::Duration;
 use corqtt_port::locks::lock;
 use corqtt_quic::Endpoint;
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::local_node::{LocalNode, member_of};
 use super::peer_cache::PeerCache;
@@ -119,7 +119,7 @@ impl Shared {
             }
             Some(row) if !row.is_dead => {
                 log::warn!(node = row.name.as_str(); "a node's supervisor reports that it has crashed");
-                lock(&self.detector).handle_crash(node, Incarnation(number));
+                lock(&self.detector).handle_crash(node, Incarnation(number), Instant::now());
             }
             _ => {}
         }

@@ -181,6 +181,8 @@ fn a_hung_disk_costs_no_lease_while_nobody_can_adopt_and_none_once_it_works_agai
         assert!(leader.ask(true));
     });
     assert_eq!(reporting, None);
+    assert_eq!(leader.run(60_000, Leader::report_hung_disk), None);
+    assert!(leader.ask(true));
     leader.member.adopter = Some(ADOPTER);
     assert_eq!(leader.run(60_000, |leader| _ = leader.ask(true)), None);
     assert!(leader.ask(true));
@@ -190,7 +192,10 @@ fn a_hung_disk_costs_no_lease_while_nobody_can_adopt_and_none_once_it_works_agai
 fn the_proof_of_a_crash_spares_only_the_wait_for_the_lease() {
     let after = |crashed, asks_again: bool, waiting| {
         let mut leader = Leader::new();
-        leader.detector.handle_crash(NODE, Incarnation(crashed));
+        let now = leader.now();
+        leader
+            .detector
+            .handle_crash(NODE, Incarnation(crashed), now);
         if asks_again {
             leader.ask(true);
         }
@@ -201,6 +206,14 @@ fn the_proof_of_a_crash_spares_only_the_wait_for_the_lease() {
     assert_eq!(after(BOOT.0, false, 0), Some(10_000));
     assert_eq!(after(BOOT.0 - 1, false, 1), Some(2_200));
     assert_eq!(after(BOOT.0, true, 1), Some(2_200));
+}
+
+#[test]
+fn an_old_notice_of_a_crash_proves_nothing() {
+    let mut leader = Leader::new();
+    leader.detector.handle_crash(NODE, BOOT, leader.began);
+    leader.clients_wait(1, 1);
+    assert_eq!(leader.wait(), Some((2_200, Failure::ClientsWait(ADOPTER))));
 }
 
 #[test]
