@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corqtt_codec::{PacketId, QoS};
+pub use corqtt_session::RETRY_TOPIC;
 use futures_channel::oneshot;
 
 use crate::sinks::Capture;
@@ -25,9 +26,6 @@ pub const GENERATED_ID_RECORD: &str = "$SYS/bridge/id=";
 /// The record that a bridge's client id is `corqtt-NAME`, as before 0.7.0.
 pub const NAMED_ID_RECORD: &str = "$SYS/bridge/named-id";
 
-/// The topic of a QoS 2 message in a bridge's session whose payload is a dead letter to retry.
-pub const RETRY_TOPIC: &str = "$SYS/bridge/retry";
-
 /// From a bridge to the shard of its local session.
 #[derive(Debug)]
 pub enum BridgeRequest {
@@ -37,7 +35,7 @@ pub enum BridgeRequest {
     Attach(Arc<str>, oneshot::Sender<BridgeSession>),
     /// Sets how many unacknowledged messages the bridge takes.
     Window(Arc<str>, u16),
-    /// Gives the session a message on [`RETRY_TOPIC`], unless it has one or has a backlog. The bridge repeats the request.
+    /// Gives the session a message on [`RETRY_TOPIC`], unless it has one. The bridge repeats the request.
     Retry(Arc<str>, Bytes),
     /// The client ids of all configured bridges. The shard reports the sessions of any others.
     Configured(Arc<[Arc<str>]>),

@@ -48,7 +48,7 @@ mod window;
 
 pub use causes::{Cause, DropReason, Explanation, Threshold, Unit};
 pub use deliver::{Delivered, Grant, PAGED_ENTRY_BYTES, StoredRange, Unsent, WantedPage};
-pub use deliver::{DoneJob, HeldJob, LOOK_AHEAD_MESSAGES, Peeked, SinkCopy};
+pub use deliver::{DoneJob, HeldJob, LOOK_AHEAD_MESSAGES, Peeked, RETRY_TOPIC, SinkCopy};
 pub use drops::Drops;
 pub use held::{Counted, Held, held_bytes, message_bytes};
 pub use inbound::{AckKey, AckRing, FEWER_RECEIVED, Inbound, PublishTopic, Violation};

@@ -7,7 +7,7 @@
 //! * A refused message is set aside at once. After any other error, all messages wait.
 //! * A target may refuse by closing or by silence, as MQTT 3 must. That counts at the third connection in a row that ends so while the
 //!   same message is the only one sent.
-//! * A dead letter that is sent again follows the same rules, but gets an [`Answer`] instead of being set aside or repeated.
+//! * A dead letter that is sent again follows the same rules, but goes first, and gets an [`Answer`] instead of being set aside or repeated.
 
 mod loops;
 #[cfg(test)]
@@ -59,7 +59,7 @@ enum Step {
 
 #[derive(Debug)]
 struct Entry {
-    /// The place in the order of arrival; 0 for a dead letter that has gone past the others.
+    /// The place in the order of arrival; 0 for a dead letter, which goes past the others.
     seq: u64,
     id: PacketId,
     /// The type of the acknowledgement that the source waits for.
@@ -171,7 +171,7 @@ pub(super) struct Flow {
     /// Counts the acknowledgements, and the times that all pings were answered.
     answers: u64,
     arrivals: u64,
-    /// How many acknowledgements the source has got.
+    /// How many acknowledgements the source has got for the messages of its queue.
     acknowledged: u64,
     rate: Rate,
     /// The pauses since a message was last accepted or set aside.
@@ -274,29 +274,35 @@ impl Flow {
         });
     }
 
-    /// Takes a dead letter that the source has published at QoS 2. Without a message, it is only acknowledged.
+    /// As [`Self::handle_letter`], for one that the source has published at QoS 2. Without a message, it is only acknowledged.
     pub(super) fn handle_queued_letter(
         &mut self,
         id: PacketId,
         dup: bool,
         letter: Option<(u64, Message)>,
     ) {
-        let (key, message) = letter.unzip();
-        self.push(id, Some(PUBREC), dup, message.ok_or(Skip::Duplicate));
-        if let Some(entry) = self.waiting.back_mut() {
-            entry.letter = key;
+        let is_wanted = letter.is_some();
+        let (key, message) = letter.unwrap_or_else(|| (0, Message::placeholder()));
+        self.handle_letter(key, id, message);
+        let entry = &mut self.begun[0];
+        (entry.ack, entry.dup) = (Some(PUBREC), dup);
+        if !is_wanted {
+            self.finish(0);
         }
     }
 
-    /// The key of the letter of [`Self::handle_letter`], until it has its answer.
+    /// The key of the first letter that has no answer yet.
     pub(super) fn passing_letter(&self) -> Option<u64> {
-        let first = self.begun.front();
-        first.filter(|entry| entry.seq == 0)?.letter
+        self.passing().find_map(|entry| entry.letter)
     }
 
-    /// Gives that letter up, unless the target is about to show whether it takes it.
+    /// Gives that letter up, unless the target is about to show whether it takes it, or may hold it until PUBREL.
     pub(super) fn withdraw_letter(&mut self) {
-        if self.has_due_letter() && self.begun[0].closes == 0 {
+        let is_free = |entry: &Entry| {
+            let may_be_held = entry.dup && entry.ack.is_some();
+            entry.letter.is_some() && entry.step == Step::Due && entry.closes == 0 && !may_be_held
+        };
+        if self.begun.front().is_some_and(is_free) {
             self.finish(0);
         }
     }
@@ -306,7 +312,11 @@ impl Flow {
     }
 
     fn has_due_letter(&self) -> bool {
-        self.passing_letter().is_some() && self.begun[0].step == Step::Due
+        self.passing().any(|entry| entry.step == Step::Due)
+    }
+
+    fn passing(&self) -> impl Iterator<Item = &Entry> {
+        self.begun.iter().take_while(|entry| entry.seq == 0)
     }
 
     /// MQTT 3 brokers may repeat a message on the same connection, and its PUBREL must not overtake the copy.
@@ -521,7 +531,7 @@ impl Flow {
         while let Some(entry) = self.begun.pop_front_if(|entry| entry.step == Step::Done) {
             self.cursor = self.cursor.saturating_sub(1);
             if let Some(kind) = entry.ack {
-                self.acknowledged += 1;
+                self.acknowledged += u64::from(entry.seq > 0);
                 return Some((kind, entry.id));
             }
         }

@@ -10,7 +10,7 @@ import pytest
 from harness import V5, V311, wire
 from harness.bridges.unruly import CLOSE, IGNORE, REFUSE
 from harness.outputs import kinds, refusing
-from harness.outputs.site import OutputSite
+from harness.outputs.site import OutputSite, payload_of
 from harness.problems import LETTERS, letters
 from harness.wire import PUBLISH, PUBREL
 
@@ -36,9 +36,9 @@ class Hub(refusing.Bridge):
 
 @pytest.fixture
 def start(bed):
-    def start_site(size=1, version=V5):
+    def start_site(size=1, version=V5, blocks=None):
         hub = bed.enter_context(Hub(version))
-        return bed.enter_context(OutputSite(bed.directory / "site", size, hub)), hub
+        return bed.enter_context(OutputSite(bed.directory / "site", size, hub, blocks=blocks)), hub
 
     return start_site
 
@@ -177,6 +177,42 @@ def test_refused_messages_at_qos_2_arrive_once_through_the_end_of_their_node(sta
     hub.await_keys(sent)
     site.until(lambda: letter_count(site) == 0 and site.total(hub, "count") == 0, "nothing is left to send")
     assert sorted(hub.received()) == sent
+
+
+@pytest.mark.parametrize(
+    ("size", "event"), [(1, None), pytest.param(1, "kill", marks=pytest.mark.full), pytest.param(3, "lose", marks=pytest.mark.full)]
+)
+def test_retries_at_qos_2_free_a_full_room_past_a_refused_message_and_its_backlog(start, size, event):
+    site, hub = start(size, blocks={"mqtt": {"limits": {"queued-bytes": 400_000}}})
+    sent = [("bad", 2, number) for number in range(110)]
+    for key in sent:
+        publish(site, payload_of(key, refusing.BAD), 2)
+    place, is_held = site.holder(hub), threading.Event()
+    hub.open(site)
+    site.until(lambda: site.says("a refused message waits"), "the dead letters have no room")
+    # more than the session's window
+    good, set_aside = site.publish(100, name="good", size=0), sorted(hub.letters(site))
+    bad = [key for key in sent if key not in set_aside][:10]
+
+    def refuse_only_the_head_of_the_queue(packet):
+        key = packet.kind == PUBLISH and kinds.key_in(packet.payload.decode())
+        if event and key == set_aside[len(set_aside) // 2] and not is_held.is_set():
+            is_held.set()
+            return IGNORE
+        return REFUSE if key in bad else None
+
+    hub.remote.judge = refuse_only_the_head_of_the_queue
+    if event:
+        site.until(is_held.is_set, "the remote holds a retry back")
+    if event == "kill":
+        site.nodes[place].kill()
+        site.start(place)
+    elif event == "lose":
+        site.lose(place)
+    accepted = [key for key in sent if key not in bad]
+    hub.await_keys(accepted + good)
+    site.until(lambda: hub.letters(site) == set(bad) and site.total(hub, "count") == 0, "only the bad messages are left")
+    assert sorted(key for key in hub.received() if key in sent) == accepted
 
 
 def test_an_mqtt_3_remote_refuses_by_three_closes_at_one_message(start):

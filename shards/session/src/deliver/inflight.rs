@@ -282,7 +282,7 @@ impl Session {
         self.fresh += 1;
     }
 
-    /// Carries out an effect whose changes are durable now: writes a PUBREL to `out`, lets the next [`Session::pump`] send a
+    /// Carries out an effect whose changes are durable now: writes a PUBREL or a retry to `out`, lets the next [`Session::pump`] send a
     /// PUBLISH, or frees a packet id. `out` is the connection's output, or `None` without a connection.
     pub fn apply(&mut self, effect: Effect, out: Option<&mut Output>) {
         let (Effect::Publish(id) | Effect::Release(id) | Effect::Free(id)) = effect;
@@ -290,7 +290,14 @@ impl Session {
             return;
         };
         match (effect, flight.step) {
-            (Effect::Publish(_), Step::Committing) => flight.step = Step::FirstDue,
+            (Effect::Publish(_), Step::Committing) => {
+                flight.step = Step::FirstDue;
+                if self.kind == SessionKind::Bridge
+                    && let Some(out) = out
+                {
+                    self.send_retry(id, out);
+                }
+            }
             (Effect::Free(_), Step::Freeing) => _ = self.outbound.remove(id),
             (Effect::Release(_), Step::Releasing | Step::ReleasingAgain) => {
                 let Some(out) = out.filter(|_| self.connected) else {
@@ -583,14 +590,6 @@ impl Session {
                 *held = Held::shared(Arc::new(aged(&held.to_shared())));
             }
         }
-    }
-
-    /// Whether a message with this topic is in flight, and has had no PUBREC.
-    #[must_use]
-    pub fn has_in_flight(&self, topic: &str) -> bool {
-        let flights = self.outbound.iter();
-        let mut messages = flights.filter_map(|(_, flight)| flight.message.as_ref());
-        messages.any(|message| message.as_ref().topic.as_str() == topic)
     }
 
     /// Whether a QoS 2 message in flight still lacks its PUBREC. Many clients pass such a message on only at its PUBREL.

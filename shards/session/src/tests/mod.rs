@@ -11,6 +11,7 @@ mod paging;
 mod publishes;
 mod queue;
 mod resume;
+mod retry;
 
 use corqtt_codec::{
     Message, MessageRef, PacketId, Payload, QoS, ReasonCode, TopicName, Version, decode_publish,

@@ -6,12 +6,12 @@
 
 mod removed;
 
-use corqtt_codec::{Connect, MessageRef, Payload, QoS, TopicName, namespace};
+use corqtt_codec::{Connect, MessageRef, QoS, TopicName, namespace};
 use corqtt_session::{Grant, Outgoing, Will};
 use corqtt_topics::Stamp;
 
 use crate::access::privileges::Privileges;
-use crate::bridge::{BridgeRequest, BridgeSession, RETRY_TOPIC};
+use crate::bridge::{BridgeRequest, BridgeSession};
 use crate::net::connection::{BRIDGE_LISTENER, Stage};
 use crate::routed::Routed;
 use crate::shard::Shard;
@@ -86,24 +86,21 @@ impl Shard {
         }
     }
 
-    /// One at a time, so that the bridge has recorded the outcome of a letter before it gets that letter again.
     fn queue_retry(&mut self, client_id: &str, letter: &[u8]) {
         let Some(session) = self.live_session(client_id) else {
             return;
         };
-        let state = &self.sessions[session].session;
-        if state.queue_len() > 0 || state.has_in_flight(RETRY_TOPIC) || self.persistence.is_full() {
+        let slot = self.sessions[session].connection;
+        if self.persistence.is_full() || self.is_fenced(slot) {
             return;
         }
-        let message = MessageRef {
-            topic: TopicName::trusted(RETRY_TOPIC),
-            qos: QoS::ExactlyOnce,
-            retain: false,
-            properties: &[],
-            expires_at_ms: None,
-            payload: Payload::borrowed(letter),
-        };
-        self.queue_for_bridge(session, message, &[], None);
+        let id = self.persistence.next_message_id(self.me);
+        let state = &mut self.sessions[session].session;
+        let before = state.inflight_len();
+        state.retry(letter, id, self.connections.output(slot), self.now);
+        self.metrics.inflight_changed(before, state.inflight_len());
+        self.record_changes(session);
+        self.attach_to_output(session);
     }
 
     pub(crate) fn live_session(&self, client_id: &str) -> Option<SessionSlot> {
@@ -146,39 +143,24 @@ impl Shard {
         if self.output_drops(session, message.topic.as_str()) {
             return true;
         }
-        let message = MessageRef {
-            qos: QoS::AtLeastOnce,
-            retain: true,
-            ..*message
-        };
-        self.queue_for_bridge(session, message, &[1], routed.retained);
-        true
-    }
-
-    /// Delivers a message that nobody waits for, with these subscription identifiers.
-    fn queue_for_bridge(
-        &mut self,
-        session: SessionSlot,
-        message: MessageRef<'_>,
-        ids: &[u32],
-        retained: Option<Stamp>,
-    ) {
+        let qos = QoS::AtLeastOnce;
         let mut frame = corqtt_session::Frame::default();
-        let mut outgoing = Outgoing::new(message, &mut frame);
+        let mut outgoing = Outgoing::new(MessageRef { qos, ..*message }, &mut frame);
         outgoing.set_single(true);
         outgoing.set_id(self.persistence.next_message_id(self.me));
         let grant = Grant {
-            qos: message.qos,
-            retain: message.retain,
-            ids,
+            qos,
+            retain: true,
+            ids: &[1],
             group: None,
         };
         let mut routed = Routed {
-            retained,
+            retained: routed.retained,
             index: self.fence.applied(),
             ..Routed::without_receipt()
         };
         self.deliver(session.key(), &mut outgoing, grant, &mut routed);
+        true
     }
 
     /// Keeps what a bridge has retained out of the retained messages that its new subscriptions are still getting.

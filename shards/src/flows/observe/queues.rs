@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_port::paging::{Page, QueueName, Read, StoredRange};
-use corqtt_session::{DropReason, TransferredMessage};
+use corqtt_session::{DropReason, SessionKind, TransferredMessage};
 
 use crate::caller::{ReplyTo, reply};
 use crate::observe::probe::{Purged, QueuePage};
@@ -38,7 +38,12 @@ impl Shard {
             let lowest = head.filter(|seq| *seq >= from).min();
             end = lowest.map_or(end, |seq| end.min(seq + READ_MAX as u64));
         }
-        let messages: Vec<_> = state.messages_in(from..end).take(READ_MAX).collect();
+        let mut messages: Vec<_> = state.messages_in(from..end).take(READ_MAX).collect();
+        if state.kind() == SessionKind::Bridge && messages.len() == READ_MAX {
+            // a retry is in flight before messages with lower numbers, and belongs to a later page
+            let last = messages[READ_MAX - 1].seq;
+            messages.retain(|message| message.seq <= last);
+        }
         match range {
             Some(range) if messages.is_empty() => {
                 self.read_stored(session, range, from, Purpose::List(to))

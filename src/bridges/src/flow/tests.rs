@@ -298,3 +298,26 @@ fn a_dead_letter_goes_before_a_paused_queue_and_is_refused_by_three_closes() {
     ));
     assert!(flow.take_letters().is_empty() && flow.passing_letter().is_none());
 }
+
+#[test]
+fn a_retry_at_qos_2_is_sent_and_acknowledged_before_a_message_without_room() {
+    let mut flow = flow_of(&[1]);
+    assert_eq!(answer(&mut flow, |_| true, 1), NONE);
+    let letters = flow.take_letters();
+    flow.handle_no_room(&letters[0], 1);
+    let message = Message {
+        topic: "a".into(),
+        qos: QoS::ExactlyOnce,
+        ..Message::placeholder()
+    };
+    // the target may have it from an earlier process
+    flow.handle_queued_letter(id(9), true, Some((7, message)));
+    flow.withdraw_letter();
+    assert_eq!(sent(&mut flow, &LIMITS, 1), [9]);
+    flow.handle_ack(PUBREC, id(9), ReasonCode::SUCCESS, 1);
+    assert_eq!((flow.poll_ack(), flow.take_answers().len()), (None, 1));
+    assert_eq!(flow.poll_ack(), Some((PUBREC, id(9))));
+    flow.handle_queued_letter(id(10), false, None);
+    assert_eq!(flow.poll_ack(), Some((PUBREC, id(10))));
+    assert_eq!((flow.poll_ack(), flow.acknowledged()), (None, 0));
+}

@@ -27,6 +27,7 @@ impl Relay<'_> {
             letters,
             ..
         } = self;
+        let mut is_retry_released = false;
         while let Some(packet) = local
             .link
             .input
@@ -41,6 +42,7 @@ impl Relay<'_> {
                             .is_some_and(|topic| topic.as_str() == RETRY_TOPIC) =>
                 {
                     self.message_id = id.value();
+                    self.resends.packet_id = Some(id);
                     let letter = self.resends.open(&publish, &self.subscriptions);
                     outbound.flow.handle_queued_letter(id, publish.dup, letter);
                 }
@@ -75,7 +77,11 @@ impl Relay<'_> {
                     outbound.handle_publish(&publish, message, || !is_qos0, now_ms);
                 }
                 Incoming::TooLarge(qos, id) => outbound.handle_too_large(qos, id, now_ms),
-                Incoming::Ack(PUBREL, id, _) => outbound.releases.handle_pubrel(id),
+                Incoming::Ack(PUBREL, id, _) => {
+                    let of_retry = self.resends.packet_id.take_if(|own| *own == id);
+                    is_retry_released |= of_retry.is_some();
+                    outbound.releases.handle_pubrel(id);
+                }
                 Incoming::Ack(PUBCOMP, id, _) => {
                     if inbound.releases.handle_pubcomp()
                         && let Some(remote) = remote
@@ -105,6 +111,10 @@ impl Relay<'_> {
                     _ => {}
                 },
             }
+        }
+        if is_retry_released {
+            // the shard may have got the next retry before the PUBREC of this one
+            self.repeat_retry();
         }
         Ok(())
     }

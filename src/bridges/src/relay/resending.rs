@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Gives dead letters to the outgoing flow, and its answers to those who have sent them.
 //!
-//! A letter goes past the queue, except for a retry at QoS 2. That one is a message of the local session, which keeps its packet id
+//! A letter goes past the queue. A retry at QoS 2 is also a message of the local session, which keeps its packet id
 //! through a crash. Its acceptance is [recorded](crate::retried) before that session gets the PUBREC, so the letter is not sent again
 //! if its own removal is lost.
 
@@ -33,6 +33,8 @@ pub(super) struct Resends {
     awaited: Vec<(u64, Resend)>,
     /// Another node does not wait as long as a silent remote takes, and asks again.
     unheard: Option<Answer>,
+    /// Of the local session's last retry, until its PUBREL.
+    pub(super) packet_id: Option<PacketId>,
 }
 
 impl Resends {
@@ -125,7 +127,12 @@ impl Relay<'_> {
         if (awaited.iter()).all(|(key, _)| Some(*key) != flow.passing_letter()) {
             flow.withdraw_letter();
         }
-        let mut letters = awaited.iter().map(|(_, resend)| &resend.letter);
+        self.repeat_retry();
+    }
+
+    pub(super) fn repeat_retry(&self) {
+        let awaited = self.resends.awaited.iter();
+        let mut letters = awaited.map(|(_, resend)| &resend.letter);
         if let Some(letter) = letters.find(|letter| retry_id_of(letter).is_some()) {
             self.local.queue_retry(letter.encode());
         }
