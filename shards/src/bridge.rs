@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a shard and the bridges to other brokers share: names, requests and answers.
 
+use std::num::NonZeroU16;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corqtt_codec::{PacketId, QoS};
+use corqtt_codec::{Connect, PacketId, QoS, UserProperties, Version};
 pub use corqtt_session::RETRY_TOPIC;
 use futures_channel::oneshot;
 
@@ -55,4 +56,28 @@ pub struct BridgeSession {
     pub unreleased: Vec<PacketId>,
     /// The ids of the messages in flight to the bridge lie shortly before this one.
     pub next_packet_id: u16,
+}
+
+/// The CONNECT of a session that never expires, as a bridge and a sink have it.
+#[must_use]
+pub const fn lasting_connect(version: Version, client_id: &str) -> Connect<'_> {
+    Connect {
+        version,
+        bridge: false,
+        clean_start: false,
+        keep_alive_secs: 0,
+        client_id,
+        will: None,
+        username: None,
+        password: None,
+        session_expiry_secs: Some(u32::MAX),
+        receive_maximum: NonZeroU16::MAX,
+        maximum_packet_size: None,
+        topic_alias_maximum: 0,
+        request_response_information: false,
+        request_problem_information: true,
+        authentication_method: None,
+        authentication_data: None,
+        user_properties: UserProperties::EMPTY,
+    }
 }

@@ -48,7 +48,7 @@ mod waiter;
 
 pub use bridge::{
     ALL_TENANTS_PROPERTY, BridgeRequest, BridgeSession, GENERATED_ID_RECORD, NAMED_ID_RECORD,
-    RECORD_PREFIX, RETRY_TOPIC, VIA_PROPERTY,
+    RECORD_PREFIX, RETRY_TOPIC, VIA_PROPERTY, lasting_connect,
 };
 pub use caller::Outcome;
 pub use caller::ReplyTo;

@@ -196,16 +196,9 @@ pub(super) struct Flow {
 
 impl Flow {
     /// `returning` are the bridge's rules for the other direction.
-    pub(super) fn outbound(rate: Rate, returning: Vec<Rule>) -> Self {
+    pub(super) fn new(rate: Rate, returning: Vec<Rule>) -> Self {
         Self {
             rate,
-            loops: Loops::new(returning),
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn inbound(returning: Vec<Rule>) -> Self {
-        Self {
             loops: Loops::new(returning),
             ..Self::default()
         }

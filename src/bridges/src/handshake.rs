@@ -6,9 +6,9 @@ use std::num::NonZeroU16;
 
 use corqtt_codec::{
     ConnAck, Connect, Disconnect, Message, PACKET_BYTES_MAX, Packet, PublishProperties, QoS,
-    ReasonCode, TopicName, UserProperties, Version, Will,
+    ReasonCode, TopicName, Version, Will,
 };
-use corqtt_shards::VIA_PROPERTY;
+use corqtt_shards::{VIA_PROPERTY, lasting_connect};
 
 use super::limits::Limits;
 use super::link::{Incoming, Link};
@@ -42,11 +42,6 @@ pub(super) fn connect<'a>(
     state_topic: Option<&'a str>,
 ) -> Connect<'a> {
     Connect {
-        version,
-        bridge: false,
-        clean_start: false,
-        keep_alive_secs: 0,
-        client_id,
         will: state_topic.map(|topic| Will {
             qos: QoS::AtLeastOnce,
             retain: true,
@@ -55,17 +50,7 @@ pub(super) fn connect<'a>(
             delay_secs: 0,
             properties: PublishProperties::EMPTY,
         }),
-        username: None,
-        password: None,
-        session_expiry_secs: Some(u32::MAX),
-        receive_maximum: NonZeroU16::MAX,
-        maximum_packet_size: None,
-        topic_alias_maximum: 0,
-        request_response_information: false,
-        request_problem_information: true,
-        authentication_method: None,
-        authentication_data: None,
-        user_properties: UserProperties::EMPTY,
+        ..lasting_connect(version, client_id)
     }
 }
 

@@ -13,6 +13,7 @@ use corqtt_shards::{ALL_TENANTS_PROPERTY, BridgeRequest, BridgeSession, ClientRe
 use futures_channel::oneshot;
 use tokio::time::timeout;
 
+use super::flow::BYTES_MAX;
 use super::handshake::{self, Failure};
 use super::limits::Limits;
 use super::link::{Link, Stream};
@@ -140,10 +141,10 @@ impl Window {
         self.message_bytes = bytes.max(self.message_bytes - self.message_bytes / 4);
     }
 
-    /// Opens the window to `messages`, or to as many as fit into `bytes`.
-    pub(super) fn resize(&mut self, messages: usize, bytes: usize) {
+    /// Opens the window to `messages`, or to as many as fit into [`BYTES_MAX`].
+    pub(super) fn resize(&mut self, messages: usize) {
         // a power of two changes seldom
-        let fitting = (bytes / self.message_bytes.next_power_of_two()).max(2);
+        let fitting = (BYTES_MAX / self.message_bytes.next_power_of_two()).max(2);
         let messages = u16::try_from(messages.min(fitting)).unwrap_or(u16::MAX);
         if std::mem::replace(&mut self.messages, messages) != messages {
             self.shard.push(Probe::Bridge(BridgeRequest::Window(

@@ -127,7 +127,7 @@ impl<'a> Relay<'a> {
         let mut relay = Self {
             outbound: Direction {
                 mapping: Mapping::new(settings.outbound.clone()),
-                flow: Flow::outbound(
+                flow: Flow::new(
                     Rate::new(settings.messages_per_sec, settings.bytes_per_sec),
                     settings.inbound.clone(),
                 ),
@@ -135,7 +135,7 @@ impl<'a> Relay<'a> {
             },
             inbound: Direction {
                 mapping: Mapping::new(settings.inbound.clone()),
-                flow: Flow::inbound(settings.outbound.clone()),
+                flow: Flow::new(Rate::default(), settings.outbound.clone()),
                 releases: releases::Inbound::new(session.unreleased),
             },
             subscriptions: Subscriptions::new(&settings, identity, session.subscriptions),
@@ -423,7 +423,7 @@ impl<'a> Relay<'a> {
                 }
             }
         }
-        self.local.window.resize(window, BYTES_MAX);
+        self.local.window.resize(window);
     }
 
     fn publish_remote_state(&mut self, state: &'static str, now_ms: u64) {

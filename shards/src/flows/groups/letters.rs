@@ -3,14 +3,13 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{
-    Message, MessageRef, PacketId, Payload, QoS, ReasonCode, TopicFilter, namespace,
-};
+use corqtt_codec::{Message, MessageRef, PacketId, QoS, ReasonCode, TopicFilter, namespace};
 use corqtt_session::{Frame, Outgoing, Receipt, SessionKind, Unsent};
 use corqtt_topics::{Publisher, StreamSet};
 
 use super::lend::Waiting;
 use crate::caller::{Outcome, ReplyTo, reply};
+use crate::flows::outputs::spools::borrowed;
 use crate::flows::route::answers::Answers;
 use crate::groups::group::Group;
 use crate::groups::home::Job;
@@ -250,14 +249,6 @@ fn reason_for(code: ReasonCode) -> String {
     match code.is_error() {
         true => format!("refused: {code}"),
         false => "session-ended: its worker held it at QoS 2".to_owned(),
-    }
-}
-
-/// A copy of the result counts against `memory-max`.
-fn borrowed(message: &Message) -> MessageRef<'_> {
-    MessageRef {
-        payload: Payload::borrowed(&message.payload),
-        ..message.as_ref()
     }
 }
 

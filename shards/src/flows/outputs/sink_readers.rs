@@ -4,15 +4,13 @@
 //! A reader has a connection without a socket. So it is admitted, claimed in the cluster, fenced, taken over and handed over as any
 //! client is, and a node of release 0.7.0 sees it as one.
 
-use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use corqtt_codec::{
-    Connect, Packet, PacketId, QoS, ReasonCode, TopicFilter, UserProperties, Version, encode,
-};
+use corqtt_codec::{Packet, PacketId, QoS, ReasonCode, TopicFilter, Version, encode};
 use corqtt_session::Receipt;
 use corqtt_topics::Subscription;
 
+use crate::bridge::lasting_connect;
 use crate::caller::reply;
 use crate::flows::route::answers::Answers;
 use crate::limits::memory::memory_share;
@@ -57,7 +55,10 @@ impl Shard {
         let slot =
             (self.connections).add(None, None, Peer::Unix, BRIDGE_LISTENER, deadline_ms, false);
         self.connection_deadline(slot, deadline_ms);
-        self.connections.put_handed_off(slot, &terms_of(&client_id));
+        // an admission keeps its CONNECT while it waits for the cluster or the store
+        let (connect, mut packet) = (lasting_connect(Version::V5, &client_id), Vec::new());
+        encode(&Packet::Connect(connect), Version::V5, &mut packet);
+        self.connections.put_handed_off(slot, &packet);
         self.connections.make_ready(slot);
         let share = memory_share(self.config.mqtt.limits.memory_bytes_max, READ_PART);
         self.sink_readers
@@ -135,30 +136,4 @@ impl Shard {
         // the flush sends the next copies
         self.connections.make_dirty(slot);
     }
-}
-
-/// A session that never expires, as the CONNECT that an admission keeps while it waits for the cluster or the store.
-fn terms_of(client_id: &str) -> Vec<u8> {
-    let connect = Connect {
-        version: Version::V5,
-        bridge: false,
-        clean_start: false,
-        keep_alive_secs: 0,
-        client_id,
-        will: None,
-        username: None,
-        password: None,
-        session_expiry_secs: Some(u32::MAX),
-        receive_maximum: NonZeroU16::MAX,
-        maximum_packet_size: None,
-        topic_alias_maximum: 0,
-        request_response_information: false,
-        request_problem_information: false,
-        authentication_method: None,
-        authentication_data: None,
-        user_properties: UserProperties::EMPTY,
-    };
-    let mut packet = Vec::new();
-    encode(&Packet::Connect(connect), Version::V5, &mut packet);
-    packet
 }

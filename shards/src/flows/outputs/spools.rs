@@ -116,16 +116,7 @@ impl Shard {
         let session = self.spool_for(output, lane, Intake::Appended);
         for (number, message) in messages {
             self.note_tenants(session, &message.as_ref());
-            // borrowed, so that the copy counts against `memory-max`
-            let payload = Payload::borrowed(&message.payload);
-            self.append(
-                session,
-                *number,
-                MessageRef {
-                    payload,
-                    ..message.as_ref()
-                },
-            );
+            self.append(session, *number, borrowed(message));
         }
         self.measure_outputs();
         let ticket = self.begin_order(to, None);
@@ -343,5 +334,13 @@ impl Shard {
                 self.end_unwanted_session(session);
             }
         }
+    }
+}
+
+/// A copy of the result counts against `memory-max`.
+pub(crate) fn borrowed(message: &Message) -> MessageRef<'_> {
+    MessageRef {
+        payload: Payload::borrowed(&message.payload),
+        ..message.as_ref()
     }
 }
