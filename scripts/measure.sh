@@ -13,6 +13,7 @@ access           | features/access.sh          | release                | the me
 backlog          | backlog                     | release files patience | backlogs far larger than memory-max, each figure beside its goal
 bridges          | features.bridges            | release                | MQTT bridges: CPU time, a long distance, an outage, failover
 builds           | builds                      |                        | the CPU time of fresh builds: the small form against the whole broker
+cluster adoption | clusters.adoption           | release files patience | the waits of a crashed node's clients, beside a million sessions or a large backlog
 cluster failover | clusters.failover           | release-broker         | the silences that a killed, frozen or hung node causes
 cluster faults   | durability.cluster.faults   | release files          | tables, wills and clients through each fault (needs root)
 cluster figures  | clusters.figures            | release files          | delays across nodes, a new leader, nodes that join and restart

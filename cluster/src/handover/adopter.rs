@@ -8,6 +8,8 @@
 //!
 //! Collecting and delivering repeat until nothing is left, because a member that is away may still have messages.
 
+mod batches;
+
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::io;
@@ -25,14 +27,13 @@ use corqtt_port::orphan::{ForwardTargets, OrphanedStore};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::simulation::reached;
 use corqtt_wire::{decode_page, encode_page, encode_session};
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::outbox_page::{Packed, Receipt};
 use super::pages::Received;
-use super::room::{Fit, Room};
 use super::take::groups_of;
 use super::{
     AT_ONCE, HandOverError, HandOvers, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD,
@@ -48,13 +49,11 @@ const BATCH_SESSIONS: usize = 1024;
 /// A batch of long queues copies this many at a time, and begins no more after this long, since clients may have returned.
 const LONG_QUEUES_AT_ONCE: usize = 8;
 const LONG_BATCH: Duration = Duration::from_secs(3);
-/// The most sessions with long queues in one batch.
-const BATCH_LONG_SESSIONS: usize = 64;
 /// Collected outbox pages are queued for their sessions after this many, because that is one commit.
 const UNSETTLED_PAGES_MAX: usize = 16;
 
-/// How long a batch waits to learn which clients wait at another node, and for their aborted hand-overs.
-const WAITING_MAX: Duration = Duration::from_millis(500);
+/// The pause between two looks for waiting clients, while no other batch can begin.
+const WAITING_POLL: Duration = Duration::from_millis(25);
 
 impl HandOvers {
     /// The running adoption of a dead node.
@@ -120,7 +119,7 @@ impl HandOvers {
             reached("one adopter delivers to another");
             adopter.release().await?;
             adopter.receive(dead, entries).await?;
-            adopter.queue_undelivered().await?;
+            adopter.queue_undelivered(None).await?;
             return Ok(Response::Done);
         }
         for batch in entries.unpack(self.holder.calendar)? {
@@ -142,6 +141,9 @@ pub(super) struct Adopter {
     died_at: u64,
     name: CompactString,
     calendar: Calendar,
+    began: Instant,
+    /// For this long, only the sessions of waiting clients move, since the dead node may be about to restart.
+    grace: Duration,
     /// `None` while a blocking thread uses the store, and after an error.
     store: Mutex<Option<Box<dyn OrphanedStore>>>,
     /// Wait for the store. All go to the blocking thread together, since its wake-up costs more than a session's rows.
@@ -178,6 +180,7 @@ impl Adopter {
         dead: NodeRow,
         died_at: u64,
         store: Box<dyn OrphanedStore>,
+        grace: Duration,
     ) -> Self {
         Self {
             proposer: node.proposer.clone(),
@@ -186,6 +189,8 @@ impl Adopter {
             died_at,
             name: dead.name,
             calendar: store.calendar(),
+            began: Instant::now(),
+            grace,
             store: Mutex::new(Some(store)),
             has_failed: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
@@ -232,14 +237,22 @@ impl Adopter {
         }
     }
 
-    /// Queues the messages that the store has yet to deliver, except superseded wills.
-    async fn queue_undelivered(&self) -> Outcome<()> {
+    /// Queues the messages that the store has yet to deliver, except superseded wills. Naming the `only` clients that need
+    /// theirs now spares a scan of all subscriptions.
+    async fn queue_undelivered(&self, only: Option<Vec<String>>) -> Outcome<()> {
         // the store takes a session that it still has for the client's current one
         self.release().await?;
+        // a session that is stranded would pass its queue on, and have the same messages forwarded
+        let is_down = |tables: &Machine| tables.is_down(self.dead);
+        let only = only.filter(|_| !self.proposer.with_tables(is_down));
         let exchange = self.node.holder.exchange.clone();
         let settle = self.with_store(move |store, targets| {
             let dropped = store.drop_wills(&|id| exchange.is_superseded(id))?;
-            store.settle(targets).map(|()| dropped)
+            match only {
+                Some(client_ids) => store.settle_for(&client_ids, targets)?,
+                None => store.settle(targets)?,
+            }
+            Ok(dropped)
         });
         self.count_dropped_wills(settle.await?);
         Ok(())
@@ -267,21 +280,25 @@ impl Adopter {
     /// Returns false if it has left queues for which the disk has no room.
     async fn adopt_all(&self) -> Outcome<bool> {
         let node = self.dead;
-        self.queue_undelivered().await?;
+        self.queue_undelivered(Some(Vec::new())).await?;
         self.release_unclaimed().await?;
         // deliver the dead node's outboxes first, so that its publishers' old messages precede those that they send on other
         // nodes
         self.deliver().await;
-        // long outboxes come first too, because the shadows hold new messages in memory while the rest is collected; that
-        // later collection reports any failure
-        let _ = self
-            .collect(self.proposer.with_tables(Machine::applied))
-            .await;
-        let long = self.with_store(|store, _| store.long_queues()).await?;
-        let long = BTreeSet::from_iter(long.into_iter().map(CompactString::from));
+        self.collect_ahead().await;
+        while self.began.elapsed() < self.grace {
+            let waiting = self.waiting_clients().await?;
+            if !self.adopt_sessions(waiting).await? {
+                return Ok(false);
+            }
+            sleep(WAITING_POLL).await;
+        }
+        if !self.grace.is_zero() {
+            self.collect_ahead().await;
+        }
         let mut clients = self.proposer.with_tables(|tables| tables.held_by(node));
         clients.retain(|client_id| SessionKind::of(client_id) != SessionKind::Spool);
-        let mut is_complete = self.adopt_sessions(clients, &long).await?;
+        let mut is_complete = self.adopt_sessions(clients).await?;
         // the next attempt at a client's session must not wait for the spools
         if is_complete && self.proposer.clients_held_by(node) > 0 {
             return Err(HandOverError::Ended);
@@ -294,7 +311,7 @@ impl Adopter {
             if spools.is_empty() {
                 break;
             }
-            is_complete &= self.adopt_sessions(spools, &long).await?;
+            is_complete &= self.adopt_sessions(spools).await?;
         }
         if is_complete {
             // an ordered group waits for the dead node's routes, since its store may have had to pass a job on
@@ -304,96 +321,11 @@ impl Adopter {
         Ok(is_complete)
     }
 
-    /// Adopts these sessions in batches. `long` names those with long queues. Returns false if the disk has no room for some.
-    async fn adopt_sessions(
-        &self,
-        held: Vec<CompactString>,
-        long: &BTreeSet<CompactString>,
-    ) -> Outcome<bool> {
-        let (long, short): (Vec<_>, Vec<_>) = held.into_iter().partition(|id| long.contains(id));
-        let mut held = [short, long].map(BTreeSet::from_iter);
-        let mut is_complete = true;
-        while held.iter().any(|clients| !clients.is_empty()) {
-            self.note_waiting().await;
-            let (mut clients, are_long) = self.next_batch(&mut held);
-            if are_long {
-                for (client_id, fit) in self.check_room(std::mem::take(&mut clients)).await? {
-                    match fit {
-                        Fit::Now => clients.push(client_id),
-                        Fit::InLaterBatch => _ = held[1].insert(client_id),
-                        Fit::No => is_complete = false,
-                    }
-                }
-            }
-            self.await_aborts(&clients).await;
-            let is_free =
-                |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
-            let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
-            let frozen = self.freeze_batch(&clients, are_long).await;
-            held[usize::from(are_long)].extend(clients[frozen.sessions.len()..].iter().cloned());
-            let adopted = self.adopt(frozen).await;
-            // `abort_stuck` then aborts those of these hand-overs that have not ended
-            for client_id in &clients {
-                lock(&self.node.taking).remove(client_id);
-            }
-            adopted?;
-        }
-        Ok(is_complete)
-    }
-
-    /// Waits briefly until the hand-overs that these clients had begun before the death are cleared away. A client that is
-    /// skipped instead has to wait for all others.
-    async fn await_aborts(&self, clients: &[CompactString]) {
-        let (me, until) = (self.proposer.me(), Instant::now() + WAITING_MAX);
-        let is_busy = |client_id: &CompactString| {
-            lock(&self.node.taking).contains(client_id)
-                || (self.proposer).with_tables(|tables| tables.is_moving(client_id, me))
-        };
-        while Instant::now() < until && clients.iter().any(is_busy) {
-            sleep(MOMENT).await;
-        }
-    }
-
-    /// Whether the disk has room for each of these clients' queues.
-    async fn check_room(&self, clients: Vec<CompactString>) -> Outcome<Vec<(CompactString, Fit)>> {
-        // the sessions of earlier batches may still take room
-        self.release().await?;
-        let node = self.node.clone();
-        self.with_store(move |store, _| {
-            let mut room = Room::new(store.free_bytes());
-            let fit = |client_id: CompactString| {
-                let fit = room.take(
-                    store.queue_bytes(&client_id)?,
-                    node.pages.is_waiting(&client_id),
-                );
-                Ok((client_id, fit))
-            };
-            clients.into_iter().map(fit).collect()
-        })
-        .await
-    }
-
-    /// Takes a batch's clients out of those with short and with long queues: waiting ones first, and then short queues first.
-    /// Also returns whether their queues are long.
-    fn next_batch(&self, held: &mut [BTreeSet<CompactString>; 2]) -> (Vec<CompactString>, bool) {
-        let most = [BATCH_SESSIONS, BATCH_LONG_SESSIONS];
-        let waiting = |at: usize| {
-            (
-                self.node
-                    .pages
-                    .waiting(|id| held[at].contains(id), most[at]),
-                at,
-            )
-        };
-        let any = |at: usize| (held[at].iter().take(most[at]).cloned().collect(), at);
-        let mut choices = (0..2).map(waiting).chain((0..2).map(any));
-        let (clients, at) = choices
-            .find(|choice| !choice.0.is_empty())
-            .unwrap_or_default();
-        for client_id in &clients {
-            held[at].remove(client_id);
-        }
-        (clients, at == 1)
+    /// Collects long outboxes before any batch, whose shadows hold new messages in memory while the rest is collected. That
+    /// later collection reports any failure.
+    async fn collect_ahead(&self) {
+        let applied = self.proposer.with_tables(Machine::applied);
+        let _ = self.collect(applied, Some(Vec::new())).await;
     }
 
     /// Deletes the sessions that have moved or ended from the orphaned store, so that they do not queue their clients'
@@ -432,24 +364,6 @@ impl Adopter {
         let sessions = Vec::from_iter(unclaimed.into_iter().map(|id| (id, applied, Fate::Ended)));
         self.with_store(move |store, targets| store.release_all(&sessions, targets))
             .await
-    }
-
-    /// Counts the dead node's clients that wait at other nodes as waiting here.
-    async fn note_waiting(&self) {
-        let members = self.node.awaited().into_iter();
-        let ask = |member| {
-            timeout(
-                WAITING_MAX,
-                self.ask(member, Question::Waiting { dead: self.dead }),
-            )
-        };
-        for answer in join_all(members.map(ask)).await {
-            if let Ok(Ok(Response::Clients(clients))) = answer {
-                clients
-                    .iter()
-                    .for_each(|client_id| self.node.pages.note_waiting(client_id));
-            }
-        }
     }
 
     /// Copies the pages of a session's queue that this node does not have yet.
@@ -518,7 +432,9 @@ impl Adopter {
             .propose(&first.client_id, first.began, Stage::Cut)
             .await?;
         reached("an adopter has cut its sessions over");
-        let is_whole = self.collect(cut).await?;
+        let client_ids = shadows.iter().map(|shadow| shadow.client_id.to_string());
+        let client_ids = Vec::from_iter(client_ids);
+        let is_whole = self.collect(cut, Some(client_ids)).await?;
         self.node.no_death_since(death)?;
         let finish = |shadow: Shadow| async move {
             let (client_id, began, mut received) =
@@ -589,8 +505,8 @@ impl Adopter {
 
     /// Moves the messages for the dead node that were matched below the index `below` into the orphaned store, from the
     /// outboxes of this node and of the members that `awaited` lists. Returns whether no other member can have such
-    /// messages.
-    async fn collect(&self, below: u64) -> Outcome<bool> {
+    /// messages. If so, they may be queued for the clients in `only` alone.
+    async fn collect(&self, below: u64, only: Option<Vec<String>>) -> Outcome<bool> {
         self.release().await?;
         let (dead, awaited) = (self.dead, self.node.awaited());
         let mut outcome = Ok(());
@@ -598,11 +514,11 @@ impl Adopter {
         for member in awaited.iter().copied().chain([self.proposer.me()]) {
             outcome = outcome.and(self.collect_from(member, below, &mut unsettled).await);
         }
-        // also without new pages, since late messages may have waited for the end of a hand-over
-        self.queue_undelivered().await?;
-        outcome?;
         let is_heard = |node: &NodeId| *node == dead || awaited.contains(node);
-        Ok(self.node.senders().iter().all(is_heard))
+        let is_whole = self.node.senders().iter().all(is_heard);
+        // also without new pages, since late messages may have waited for the end of a hand-over
+        self.queue_undelivered(only.filter(|_| is_whole)).await?;
+        outcome.map(|()| is_whole)
     }
 
     /// Collects from all members, and from the adopters of the dead ones. No session is left here, so whatever those adopters
@@ -610,7 +526,7 @@ impl Adopter {
     async fn collect_last(&self) -> Outcome<()> {
         let (to, index) = (self.dead, self.proposer.with_tables(Machine::applied));
         let awaited = self.node.awaited();
-        if self.collect(index).await? {
+        if self.collect(index, None).await? {
             return Ok(());
         }
         let mut absent = self.node.senders();
@@ -632,7 +548,7 @@ impl Adopter {
     pub(super) fn deliver_all_to(&self, to: NodeId, index: u64) -> BoxFuture<'_, Outcome<()>> {
         Box::pin(async move {
             self.proposer.applied_here(index).await;
-            self.queue_undelivered().await?;
+            self.queue_undelivered(None).await?;
             self.deliver_to(to).await
         })
     }
@@ -652,7 +568,7 @@ impl Adopter {
             *unsettled += usize::from(last.is_some());
             self.receive(member, entries).await?;
             if *unsettled >= UNSETTLED_PAGES_MAX {
-                self.queue_undelivered().await?;
+                self.queue_undelivered(None).await?;
                 *unsettled = 0;
             }
             (shard, receipt) = (shard + usize::from(last.is_none()), last);

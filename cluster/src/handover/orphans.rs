@@ -77,7 +77,8 @@ impl HandOvers {
         match opened {
             Ok(None) => {}
             Ok(Some((store, died_at))) => {
-                let adopter = Arc::new(Adopter::new(self.clone(), row, died_at, store));
+                let grace = self.grace_of(dead, began);
+                let adopter = Arc::new(Adopter::new(self.clone(), row, died_at, store, grace));
                 lock(&self.adoptions).insert(dead, Arc::downgrade(&adopter));
                 adopter.run().await;
                 lock(&self.adoptions).remove(&dead);
@@ -86,6 +87,20 @@ impl HandOvers {
                 log::warn!(node = row.name.as_str(), error:% = error; "cannot open the store of a dead node, retrying");
                 sleep(3 * TIDY_PERIOD).await;
             }
+        }
+    }
+
+    fn away_for(&self, node: NodeId, began: Instant) -> Duration {
+        let silent_for = self.proposer.silent_for(node, began);
+        silent_for.max(self.unlinked_for(node))
+    }
+
+    /// What an early death has left of `dead-node-timeout`. A node that has a link is not about to restart.
+    fn grace_of(&self, dead: NodeId, began: Instant) -> Duration {
+        let away_for = self.away_for(dead, began).max(self.silent_for(dead));
+        match self.proposer.with_tables(Machine::timeouts) {
+            Some(limits) if !self.is_linked(dead) => limits.dead_node.saturating_sub(away_for),
+            _ => Duration::ZERO,
         }
     }
 
@@ -107,10 +122,7 @@ impl HandOvers {
             let (died_at, timeouts) = self
                 .proposer
                 .with_tables(|tables| (tables.died_at(dead), tables.timeouts()));
-            let away_for = self
-                .proposer
-                .silent_for(dead, began)
-                .max(self.unlinked_for(dead));
+            let away_for = self.away_for(dead, began);
             if died_at.is_some()
                 && timeouts.is_some_and(|limits| away_for >= limits.dead_node)
                 && !self.proposer.is_starting(dead)

@@ -78,6 +78,10 @@ pub trait OrphanedStore: Send {
     /// moved.
     fn settle(&mut self, targets: &ForwardTargets) -> io::Result<()>;
 
+    /// As [`Self::settle`], but it may leave out the sessions of other clients, and then takes no longer in a large store. A
+    /// copy that is not whole needs [`Self::settle`]: its forwarding record would send the same messages again.
+    fn settle_for(&mut self, client_ids: &[String], targets: &ForwardTargets) -> io::Result<()>;
+
     /// The subscriptions of a session; `None`: there is no such session.
     fn filters(&mut self, client_id: &str) -> io::Result<Option<Vec<Filter>>>;
 
@@ -85,13 +89,10 @@ pub trait OrphanedStore: Send {
     /// if there is no such session.
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy>;
 
-    /// The clients whose queues are too long for one copy, and have to be read with [`Self::queue_page`] first.
-    fn long_queues(&mut self) -> io::Result<Vec<String>>;
-
     /// The ids of the sessions that are segments of shared groups' backlogs, or spools.
     fn queue_only_sessions(&mut self) -> io::Result<Vec<String>>;
 
-    /// Whether [`Self::long_queues`] would list the client.
+    /// Whether the client's queue is too long for one copy, and has to be read with [`Self::queue_page`] first.
     fn has_long_queue(&mut self, client_id: &str) -> io::Result<bool>;
 
     /// The size of a session's queue.

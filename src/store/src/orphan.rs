@@ -573,6 +573,18 @@ impl OrphanedStore for AdoptedStore {
         Ok(self.replay_intents(&at_home, targets)?)
     }
 
+    fn settle_for(&mut self, client_ids: &[String], targets: &ForwardTargets) -> io::Result<()> {
+        // the queue of an ended session may have messages for one of these clients
+        let unnamed = self.idle().unnamed_queues()?;
+        let mut names = unnamed.iter().map(|(name, _)| name);
+        let are_outboxes = names.all(|name| matches!(name, QueueName::Outbox { .. }));
+        let hash_seed = self.store.hash_seed;
+        if are_outboxes && self.idle().queue_ahead(hash_seed, client_ids)? {
+            return Ok(());
+        }
+        self.settle(targets)
+    }
+
     fn filters(&mut self, client_id: &str) -> io::Result<Option<Vec<Filter>>> {
         // a hand-over begins, so an earlier one has failed
         self.leaving.remove(client_id);
@@ -581,10 +593,6 @@ impl OrphanedStore for AdoptedStore {
 
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy> {
         self.copy_after(client_id, cut, is_whole, 0)
-    }
-
-    fn long_queues(&mut self) -> io::Result<Vec<String>> {
-        Ok(self.queues.long(self.engine())?)
     }
 
     fn queue_only_sessions(&mut self) -> io::Result<Vec<String>> {

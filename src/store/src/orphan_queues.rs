@@ -36,20 +36,6 @@ impl OrphanedQueues {
         record.range().memory_bytes() > self.page_bytes as u64 / 16
     }
 
-    /// The clients whose queues are long.
-    pub(super) fn long(&self, engine: &dyn Engine) -> Result<Vec<String>> {
-        let mut long = Vec::new();
-        read_all(engine, Table::Queues, &[], |key, value| {
-            if self.is_long(&decode(value)?)
-                && let QueueName::Session(client_id) = name_of(key)?
-            {
-                long.push(client_id.to_string());
-            }
-            Result::Ok(())
-        })?;
-        Ok(long)
-    }
-
     /// The page of a queue above the sequence number `after`, with or without its messages in flight.
     pub(super) fn page(
         &self,

@@ -29,6 +29,10 @@ const STEP_ROWS: usize = 10_000;
 /// peer begins a stream at each start.
 const WATERMARKS_MAX: usize = 1 << 14;
 
+/// [`IdleStore::queue_ahead`] reads all intent records each time, so it lets no more than this pile up.
+const PENDING_INTENTS_MAX: usize = 4096;
+const PENDING_BYTES_MAX: usize = 4 << 20;
+
 /// Receives restored operations.
 pub(crate) type EachOp<'a> = &'a mut dyn FnMut(Op) -> anyhow::Result<()>;
 
@@ -183,35 +187,22 @@ impl IdleStore<'_> {
     ) -> Result<Vec<IntentRecord>> {
         let (mut all, mut left) = (Vec::new(), Vec::new());
         read_all(&*self.engine, Table::Intents, &[], |key, value| {
-            let row: IntentRow<'_> = decode(value)?;
-            let mut intent = row.intent(rows::message_id(key)?)?;
-            let will_id = intent.take_will_id();
-            let stays = will_id.is_some()
+            let mut replay = Replay::read(key, value)?;
+            let (intent, will_id) = (&mut replay.intent, replay.will_id);
+            replay.stays = will_id.is_some()
                 && matches!(replayer, Replayer::Node { shards } if shards == intent.of);
-            if stays {
+            if replay.stays {
                 left.push(intent.clone().with_will_id(will_id));
                 (intent.plain, intent.groups) = (0, Vec::new());
             }
-            let publisher = row.publisher();
-            let received = |(client_id, id): (&str, PacketId)| {
-                client_key(client_id, &id.value().to_be_bytes())
-            };
-            all.push(Replay {
-                publisher: publisher.map(|(client_id, _)| client_id.to_owned()),
-                received: publisher.map(received),
-                intent,
-                will_id,
-                stays,
-                plain: BTreeMap::new(),
-                members: BTreeMap::new(),
-            });
+            all.push(replay);
             Result::Ok(())
         })?;
         if all.is_empty() {
             return Ok(left);
         }
         let hasher = NameHasher::new(hash_seed);
-        find_receivers(&*self.engine, &mut all, &hasher)?;
+        find_receivers(&*self.engine, &mut all, &hasher, &[Vec::new()])?;
         let mut writes = WriteBatch::default();
         let mut edit = self.index.edit(&*self.engine, &mut writes);
         apply_forwarding_records(&*self.engine, &mut all, &hasher, replayer, &mut edit)?;
@@ -221,22 +212,10 @@ impl IdleStore<'_> {
         });
         self.engine
             .fetch(&mut receivers.map(|id| (Table::Queues, id.as_bytes().into())))?;
-        for replay in all {
+        for mut replay in all {
             let rest = replay.without_local_members();
+            replay.queue(&mut edit)?;
             let intent = &replay.intent;
-            let members = replay.members.into_values();
-            let members = members.map(|(_, client_id, delivery)| (client_id, delivery));
-            let plain = replay.plain.into_iter();
-            for (client_id, delivery) in members.chain(plain) {
-                if delivery.qos == QoS::AtMostOnce || !rows::fits(&client_id, size_of::<u64>()) {
-                    continue;
-                }
-                // already queued: the record still names the shard because another of its sessions refused the message
-                if !edit.has_queued(&client_id, intent.id, delivery.group.as_deref())? {
-                    let item = Item::message(intent.id, &intent.message, &delivery);
-                    edit.push(&QueueName::Session(client_id.into()), item)?;
-                }
-            }
             let topic = &intent.message.topic;
             if let Some(stamp) = intent.retained
                 && intent.shards & shard_of(hasher.shard_hash(topic), intent).bit() != 0
@@ -264,6 +243,35 @@ impl IdleStore<'_> {
             }
         }
         self.commit(writes).map(|()| left)
+    }
+
+    /// Queues the messages of the intent records for these clients alone, whose subscriptions are found by key. The records
+    /// stay, and a replay skips the queues that have their messages. Returns false, and changes nothing, if the records need
+    /// [`Self::replay_intents`] now.
+    pub(crate) fn queue_ahead(&mut self, hash_seed: u64, client_ids: &[String]) -> Result<bool> {
+        let (engine, mut all) = (&*self.engine, Vec::new());
+        read_all(engine, Table::Intents, &[], |key, value| {
+            all.push(Replay::read(key, value)?);
+            Result::Ok(())
+        })?;
+        if !may_stay_pending(engine, &all)? {
+            return Ok(false);
+        }
+        if all.is_empty() {
+            return Ok(true);
+        }
+        let prefixes = Vec::from_iter(client_ids.iter().map(|id| client_key(id, &[])));
+        find_receivers(engine, &mut all, &NameHasher::new(hash_seed), &prefixes)?;
+        let mut writes = WriteBatch::default();
+        let mut edit = self.index.edit(engine, &mut writes);
+        for mut replay in all {
+            replay.queue(&mut edit)?;
+            // the will has its place before its client's later messages now, so without its id nothing supersedes it
+            if replay.will_id.is_some() {
+                edit.apply(&intent_op(replay.intent))?;
+            }
+        }
+        self.commit(writes).map(|()| true)
     }
 
     /// Takes the receivers out of the intent records of superseded wills, and returns their number. Its timestamp decides
@@ -386,6 +394,42 @@ struct Replay {
 }
 
 impl Replay {
+    fn read(key: &[u8], value: &[u8]) -> Result<Self> {
+        let row: IntentRow<'_> = decode(value)?;
+        let mut intent = row.intent(rows::message_id(key)?)?;
+        let will_id = intent.take_will_id();
+        let publisher = row.publisher();
+        let received =
+            |(client_id, id): (&str, PacketId)| client_key(client_id, &id.value().to_be_bytes());
+        Ok(Self {
+            publisher: publisher.map(|(client_id, _)| client_id.to_owned()),
+            received: publisher.map(received),
+            intent,
+            will_id,
+            stays: false,
+            plain: BTreeMap::new(),
+            members: BTreeMap::new(),
+        })
+    }
+
+    /// Takes the receivers out, and queues the message for them.
+    fn queue(&mut self, edit: &mut Edit<'_>) -> Result<()> {
+        let intent = &self.intent;
+        let members = std::mem::take(&mut self.members).into_values();
+        let members = members.map(|(_, client_id, delivery)| (client_id, delivery));
+        for (client_id, delivery) in members.chain(std::mem::take(&mut self.plain)) {
+            if delivery.qos == QoS::AtMostOnce || !rows::fits(&client_id, size_of::<u64>()) {
+                continue;
+            }
+            // already queued: ahead of the others, or another session of the shard has refused the message
+            if !edit.has_queued(&client_id, intent.id, delivery.group.as_deref())? {
+                let item = Item::message(intent.id, &intent.message, &delivery);
+                edit.push(&QueueName::Session(client_id.into()), item)?;
+            }
+        }
+        Ok(())
+    }
+
     /// The record, reduced to the groups that still await the message and have no member in this store. It names the first
     /// shard, which exists whatever their number is now.
     fn without_local_members(&self) -> Option<IntentRecord> {
@@ -407,9 +451,32 @@ impl Replay {
     }
 }
 
-/// Fills in the receivers of all intent records, with one scan of the subscriptions. A shared filter is looked up by
-/// group, and another one without wildcards by topic. The rest are matched against every record.
-fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) -> Result<()> {
+/// Whether these intent records may stay while some sessions leave. Messages for shared groups and for sessions that have
+/// moved would be overtaken, and the record of a QoS 2 publish would be deleted with its publisher's session.
+fn may_stay_pending(engine: &dyn Engine, all: &[Replay]) -> Result<bool> {
+    let intents = || all.iter().map(|replay| &replay.intent);
+    let bytes: usize = intents().map(|intent| intent.message.size()).sum();
+    let is_plain = |replay: &Replay| replay.intent.groups.is_empty() && replay.received.is_none();
+    let mut may_stay =
+        all.len() <= PENDING_INTENTS_MAX && bytes <= PENDING_BYTES_MAX && all.iter().all(is_plain);
+    let indexes = intents().map(|intent| intent.index);
+    let lowest = indexes.filter(|index| *index > 0).min();
+    read_all(engine, Table::ForwardingRecords, &[], |key, value| {
+        let record = peers::forwarding_record(key, value)?;
+        may_stay &= record.late.is_empty() && lowest.is_none_or(|index| index >= record.until);
+        Result::Ok(())
+    })?;
+    Ok(may_stay)
+}
+
+/// Fills in the receivers of all intent records, with one scan of the subscriptions whose keys have these `prefixes`. A shared
+/// filter is looked up by group, and another one without wildcards by topic. The rest are matched against every record.
+fn find_receivers(
+    engine: &dyn Engine,
+    all: &mut [Replay],
+    hasher: &NameHasher,
+    prefixes: &[Vec<u8>],
+) -> Result<()> {
     let mut by_topic: HashMap<String, Vec<usize>> = HashMap::new();
     let mut by_group: HashMap<String, Vec<(usize, usize)>> = HashMap::new();
     for (at, replay) in all.iter().enumerate() {
@@ -420,7 +487,7 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) 
             positions.push((at, position));
         }
     }
-    read_all(engine, Table::Subscriptions, &[], |key, value| {
+    let mut each = |key: &[u8], value: &[u8]| -> Result<()> {
         let (client_id, filter) = rows::split_key(key)?;
         let full = rows::text(filter)?;
         let filter = TopicFilter::parse_qualified(full).map_err(|_| Unreadable)?;
@@ -457,7 +524,7 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) 
                     members.insert(*position, (fit, client_id.to_owned(), delivery));
                 }
             }
-            return Result::Ok(());
+            return Ok(());
         }
         let offer = |replay: &mut Replay| {
             let Replay { intent, plain, .. } = replay;
@@ -492,7 +559,11 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) 
             }
         }
         Ok(())
-    })
+    };
+    for prefix in prefixes {
+        read_all(engine, Table::Subscriptions, prefix, &mut each)?;
+    }
+    Ok(())
 }
 
 /// Applies the forwarding records to the intent records. A message that was matched before a session moved away is not

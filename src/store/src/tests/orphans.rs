@@ -186,6 +186,43 @@ fn an_heir_takes_each_serial_and_each_will_once() {
 }
 
 #[test]
+fn a_session_gets_its_messages_ahead_of_the_others_and_only_once() {
+    for (mut store, orphans) in both() {
+        keep_session(&mut store);
+        let mut orphan = orphans.open(NODE).expect("it is there");
+        let (own, other) = (["c".to_owned()], ["cc".to_owned()]);
+        let page = publishes(&[(5, 1), (5, 2)]);
+        orphan.receive(page, &TARGETS).expect("a commit");
+        orphan.settle_for(&other, &TARGETS).expect("it reads");
+        assert!(copied_topics(&mut *orphan).is_empty());
+        orphan.settle_for(&own, &TARGETS).expect("a commit");
+        assert_eq!(copied_topics(&mut *orphan), ["5/1", "5/2"]);
+
+        // the hand-over fails, and the next adopter knows nothing of it
+        let mut orphan = orphans.open(NODE).expect("it is there");
+        let page = publishes(&[(5, 3)]);
+        orphan.receive(page, &TARGETS).expect("a commit");
+        orphan.settle_for(&own, &TARGETS).expect("a commit");
+        orphan.settle(&TARGETS).expect("a commit");
+        assert_eq!(copied_topics(&mut *orphan), ["5/1", "5/2", "5/3"]);
+    }
+}
+
+#[test]
+fn a_will_that_was_in_time_reaches_a_session_that_is_adopted_after_its_client_has_returned() {
+    for (mut store, orphans) in both() {
+        keep_session(&mut store);
+        let mut orphan = orphans.open(NODE).expect("it is there");
+        let will = publishes(&[(8, 0)]);
+        orphan.receive(will, &TARGETS).expect("a commit");
+        orphan.settle_for(&[], &TARGETS).expect("a commit");
+        assert_eq!(orphan.drop_wills(&|_| true).expect("it reads"), 0);
+        orphan.settle(&TARGETS).expect("a commit");
+        assert_eq!(copied_topics(&mut *orphan), ["8/0"]);
+    }
+}
+
+#[test]
 fn a_late_message_reaches_a_session_whether_its_hand_over_fails_or_succeeds() {
     let targets = ForwardTargets {
         members: vec![2],
