@@ -14,7 +14,7 @@ backlog          | backlog                     | release files patience | backlo
 bridges          | features.bridges            | release                | MQTT bridges: CPU time, a long distance, an outage, failover
 builds           | builds                      |                        | the CPU time of fresh builds: the small form against the whole broker
 cluster adoption | clusters.adoption           | release files patience | the waits of a crashed node's clients, beside a million sessions or a large backlog
-cluster failover | clusters.failover           | release-broker         | the silences that a killed, frozen or hung node causes
+cluster failover | clusters.failover           | release-broker patience | the silences that a killed, frozen or hung node causes, beside RabbitMQ and NATS
 cluster faults   | durability.cluster.faults   | release files          | tables, wills and clients through each fault (needs root)
 cluster figures  | clusters.figures            | release files          | delays across nodes, a new leader, nodes that join and restart
 cluster fleet    | clusters.fleet              | release-broker files patience | a million offline devices: memory, restarts, a command to all, an adoption

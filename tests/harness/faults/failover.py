@@ -8,24 +8,33 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Protocol
 
-from harness import DEADLINE, V5, unique
-from harness.broker import binary
+from harness import DEADLINE, V5, Deadline, unique
+from harness.broker import Broker, binary
 from harness.cluster import Cluster, running
 from harness.faults.nodes import PLACES, follower, leader
 from harness.faults.slow_disk import slow_disk
-from harness.sessions import admitted, attempt
-from harness.wire import PUBLISH, Wire, opened
+from harness.sessions import admitted, asking
+from harness.wire import CONNACK, PUBACK, PUBLISH, Wire, ack, opened, publish
 
 FAULTS = ("killed", "killed under the unit", "frozen", "hung disk")
 ROLES = {"follower": follower, "leader": leader}
 SUBSCRIBERS, MESSAGE_SECONDS = 20, 0.02
 # relative to each node's own working directory
 STALL_FILE, END = Path("disk-hangs"), b"end"
+
+
+class Nodes(Protocol):
+    """Three nodes of any broker. Only corqtt's can have a hung disk or announce a crash."""
+
+    nodes: Sequence[Broker]
+
+    def inside(self, place: int) -> contextlib.AbstractContextManager[None]: ...
 
 
 @dataclass(frozen=True)
@@ -54,60 +63,110 @@ def announce_crash(conf: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE, check=False)
 
 
-def strike(cluster: Cluster, place: int, fault: str) -> None:
+def strike(cluster: Nodes, place: int, fault: str) -> None:
     node = cluster.nodes[place]
     if fault == "frozen":
         node.process.send_signal(signal.SIGSTOP)
     elif fault == "hung disk":
         hang(cluster, place)
+    elif fault == "killed":
+        node.kill()
     else:
         conf = shutil.copy(node.conf, cluster.directory / "crashed.yml")
         node.kill()
-        if fault == "killed under the unit":
+        with cluster.inside(place):
             done = announce_crash(conf)
-            assert done.returncode == 0, done.stderr
+        assert done.returncode == 0, done.stderr
 
 
-def publish_until(wire: Wire, topic: str, stop: threading.Event) -> tuple[int, float]:
-    """Returns the number of messages, and the longest wait for a PUBACK."""
-    longest = 0.0
-    for number in itertools.count():
-        if stop.wait(MESSAGE_SECONDS):
-            assert wire.publish(topic, END, qos=1).reason == 0
-            return number, longest
-        began = time.monotonic()
-        assert wire.publish(topic, b"%d" % number, qos=1).reason == 0
-        longest = max(longest, time.monotonic() - began)
-    raise AssertionError
+@dataclass(frozen=True)
+class Clients:
+    """The clients of one topic. Unless they are strict, they try again after a refusal, a close or the loss of a session."""
+
+    cluster: Nodes
+    topic: str
+    version: int
+    is_strict: bool
+
+    def _put_up_with(self, what: str, deadline: Deadline) -> None:
+        assert not self.is_strict, what
+        deadline.pause()
+
+    def subscriber(self, place: int, name: str) -> Wire:
+        with self.cluster.inside(place):
+            wire, _ = admitted(self.cluster.nodes[place], self.version, name)
+        wire.subscribe(self.topic, 1)
+        return wire
+
+    def publisher(self, place: int) -> Wire:
+        with self.cluster.inside(place):
+            return opened(self.cluster.nodes[place], self.version, keep_alive=0)[0]
+
+    def publish_until(self, stop: threading.Event, place: int) -> tuple[int, float]:
+        """Returns the number of messages before END, and the longest wait for a PUBACK."""
+        wire, longest = self.publisher(place), 0.0
+        try:
+            for number in itertools.count():
+                payload = END if stop.wait(MESSAGE_SECONDS) else b"%d" % number
+                began, deadline = time.monotonic(), Deadline(f"message {number} is acknowledged")
+                while True:
+                    wire.send(publish(self.version, self.topic, payload, qos=1, pid=(pid := wire.pid())))
+                    answer = wire.receive()
+                    if answer and (answer.kind, answer.reason) == (PUBACK, 0) and answer.pid == pid:
+                        break
+                    self._put_up_with(f"message {number} was answered with {answer}", deadline)
+                    if not answer or answer.kind != PUBACK:
+                        wire.close()
+                        wire = self.publisher(place)
+                longest = max(longest, time.monotonic() - began)
+                if payload == END:
+                    return number, longest
+        finally:
+            wire.close()
+        raise AssertionError
+
+    def resume(self, place: int, name: str) -> tuple[Wire, bytes]:
+        """Returns the new connection, and the first message that it has brought."""
+        deadline = Deadline(f"{name} gets a message again")
+        while True:
+            with self.cluster.inside(place):
+                wire = asking(self.cluster.nodes[place], self.version, name)
+            answer = wire.receive(deadline.left())
+            if answer and (answer.kind, answer.reason) == (CONNACK, 0):
+                if not answer.resumed:
+                    self._put_up_with(f"the session of {name} is gone", deadline)
+                    wire.subscribe(self.topic, 1, amid_traffic=True)
+                if (answer := wire.receive(deadline.left())) and answer.kind == PUBLISH:
+                    wire.send(ack(PUBACK, answer.pid))
+                    return wire, answer.payload
+            wire.close()
+            self._put_up_with(f"{name} was answered with {answer}", deadline)
 
 
-def read_until_closed(wire: Wire) -> list[bytes]:
-    payloads = []
-    while (packet := wire.receive()) is not None:
-        payloads += [packet.payload] * (packet.kind == PUBLISH)
-    return payloads
+def await_close(wire: Wire) -> None:
+    """Acknowledges nothing, so the next connection must get all again."""
+    while wire.receive() is not None:
+        pass
 
 
-def fail_over(cluster: Cluster, place: int, fault: str) -> Silences:
-    """Each subscriber must resume its session and get every message. Only a hung node has to send its clients away itself."""
-    topic, others = unique("t/"), [cluster.nodes[other] for other in PLACES if other != place]
-    wires = {name: admitted(cluster.nodes[place], V5, name)[0] for name in (unique("c") for _ in range(SUBSCRIBERS))}
-    for wire in wires.values():
-        wire.subscribe(topic, 1)
+def fail_over(cluster: Nodes, place: int, fault: str, *, version: int = V5, is_strict: bool = True) -> Silences:
+    """If strict, each subscriber must resume its session at the first attempt and get every message, and the publisher must
+    stay connected and unrefused. Only a hung node has to send its clients away itself."""
+    clients, others = Clients(cluster, unique("t/"), version, is_strict), [other for other in PLACES if other != place]
     stop = threading.Event()
 
     def resume(name: str, at: int) -> tuple[Wire, list[bytes], float]:
-        payloads = read_until_closed(wires[name]) if fault == "hung disk" else []
-        wire, connack = attempt(others[at % 2], V5, name)
-        assert (connack.reason, connack.resumed) == (0, True)
-        payloads.append(wire.expect_message().payload)
-        return wire, payloads, time.monotonic()
+        if fault == "hung disk":
+            await_close(wires[name])
+        wire, payload = clients.resume(others[at % 2], name)
+        stack.callback(wire.close)
+        return wire, [payload], time.monotonic()
 
     with contextlib.ExitStack() as stack:
+        wires = {name: clients.subscriber(place, name) for name in (unique("c") for _ in range(SUBSCRIBERS))}
         pool = stack.enter_context(ThreadPoolExecutor(SUBSCRIBERS + 1))
         stack.callback(stop.set)
-        publisher = stack.enter_context(contextlib.closing(opened(others[0], keep_alive=0)[0]))
-        publishing = pool.submit(publish_until, publisher, topic, stop)
+        publishing = pool.submit(clients.publish_until, stop, others[0])
         for wire in wires.values():
             stack.callback(wire.close)
             # left unacknowledged, so that the next connection must get it again
@@ -117,9 +176,9 @@ def fail_over(cluster: Cluster, place: int, fault: str) -> Silences:
         resumed = list(pool.map(resume, wires, itertools.count()))
         stop.set()
         count, longest = publishing.result()
-        for wire, payloads, _ in resumed:
-            with contextlib.closing(wire):
-                while payloads[-1] != END:
-                    payloads.append(wire.expect_message().payload)
-            assert list(dict.fromkeys(payloads[:-1])) == [b"%d" % number for number in range(count)]
+        for wire, payloads, _ in resumed if is_strict else ():
+            while payloads[-1] != END:
+                payloads.append(wire.expect_message().payload)
+            numbers = [int(payload) for payload in payloads[:-1]]
+            assert list(dict.fromkeys(numbers)) == list(range(count)), f"of {count} messages, a subscriber got {numbers}"
     return Silences(max(at for _, _, at in resumed) - began, longest)
