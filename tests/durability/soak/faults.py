@@ -44,6 +44,8 @@ class Trait(enum.Flag):
 class Fault:
     play: Callable
     traits: Trait
+    # the range of its seconds, if it needs another than most faults have
+    span: tuple[float, float] | None = None
 
 
 def kill(testbed, node, seconds, _random):
@@ -172,6 +174,12 @@ def fill_disk(testbed, node, seconds, random):
     span[1] = time.monotonic() + FULL_LINGERS_SECONDS
 
 
+def hang_disk(testbed, node, seconds, _random):
+    node.stall_file.touch()
+    testbed.sleep(seconds)
+    node.stall_file.unlink()
+
+
 def jump_clock(testbed, node, seconds, random):
     offset = random.choice((-1, 1)) * random.choice((2, 30, 3600))
     testbed.note(f"  the clock of {node.name} is off by {offset} s")
@@ -242,12 +250,16 @@ FAULTS = {
     "power-cut-all": Fault(of_all("cut_power"), Trait.ALL_PROCESSES | Trait.DISK),
     "stop": Fault(stop, Trait.PROCESS | Trait.MAY_LAST),
     "pause": Fault(pause, Trait.PROCESS | Trait.MAY_LAST),
+    # outlasts a lease, but not dead-node-timeout
+    "short-pause": Fault(pause, Trait.PROCESS, span=(2, 4)),
     "sighup": Fault(reload, Trait.PROCESS | Trait.HARMLESS),
     "lose-disk": Fault(lose_disk, Trait.PROCESS | Trait.DISK | Trait.DESTROYS),
     "lose-node": Fault(lose_node, Trait.PROCESS | Trait.DISK | Trait.DESTROYS),
     "roll-back": Fault(roll_back, Trait.PROCESS | Trait.DISK | Trait.DESTROYS | Trait.NEEDS_ALL),
     "damage": Fault(damage, Trait.PROCESS | Trait.DISK | Trait.DESTROYS | Trait.NEEDS_ALL),
     "full-disk": Fault(fill_disk, Trait.DISK | Trait.MAY_LAST),
+    # long enough to be reported, and for the node to be declared dead
+    "hung-disk": Fault(hang_disk, Trait.DISK | Trait.MAY_LAST, span=(9, 13)),
     "clock-jump": Fault(jump_clock, Trait.CLOCK | Trait.HARMLESS),
     "add-node": Fault(add_node, Trait(0)),
     "remove-node": Fault(remove_node, Trait.PROCESS | Trait.DISK | Trait.DESTROYS | Trait.NEEDS_ALL),

@@ -60,6 +60,8 @@ def rounds(plan):
         return {"add-node": size == plan.nodes, "remove-node": size > plan.nodes}.get(name, True)
 
     def strike(name, victim, start, span):
+        if span != LONG:
+            span = FAULTS[name].span or span
         return Strike(name, victim, start, draw.uniform(*span), draw.getrandbits(32))
 
     deck = ["upgrade"] if plan.previous else []

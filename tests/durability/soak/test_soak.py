@@ -14,8 +14,8 @@ from durability.soak.faults import FAULTS, Trait, fill_disk
 from durability.soak.run import Plan, Soak
 from durability.soak.schedule import rounds
 
-# begins with a lost disk, a partition and power cuts
-DEFAULT_SEED = 3
+# begins with a partition, power cuts, a lost disk and a hung one
+DEFAULT_SEED = 5
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces and small disks need root")
 

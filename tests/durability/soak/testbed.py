@@ -22,6 +22,7 @@ from harness.backup import Operator
 from harness.broker import Broker, binary
 from harness.faults.clock import FAKETIME
 from harness.faults.power import Power
+from harness.faults.slow_disk import slow_disk
 from harness.login import bearer
 from harness.namespaces import Namespaces
 from harness.outputs.site import merged
@@ -64,6 +65,9 @@ class Node(Broker):
         self.data = self.disk / "data"
         self.disk.mkdir(parents=True)
         self._power = Power(self.data, self.home, random.Random(f"{testbed.plan.seed} {place}"))
+        # every sync waits while this file exists
+        self.stall_file = self.home.resolve() / "disk-hangs"
+        self._stalling = slow_disk(self.home, stall_file=self.stall_file)
         self.set_clock(0)
 
     def inside(self):
@@ -79,8 +83,10 @@ class Node(Broker):
         self.write_settings()
         self.data.mkdir(exist_ok=True)
         self._power.prepare()
-        env = {name: value for name, value in os.environ.items() if not name.startswith("CORQTT_")} | self._power.env
-        env["LD_PRELOAD"] += f" {FAKETIME}"
+        env = {name: value for name, value in os.environ.items() if not name.startswith("CORQTT_")}
+        env |= self._stalling | self._power.env
+        # in this order, because slow_disk.c makes the system call itself
+        env["LD_PRELOAD"] += f" {self._stalling['LD_PRELOAD']} {FAKETIME}"
         env |= {"FAKETIME_TIMESTAMP_FILE": str(self.home / "clock"), "FAKETIME_CACHE_DURATION": "1"}
         env |= {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
         with self.inside(), self.log.open("ab") as log:
