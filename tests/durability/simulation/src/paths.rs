@@ -63,10 +63,20 @@ pub(super) const DAMAGE: &str = "a file is damaged";
 pub(super) const WAITS: &str = "sessions wait for a complete copy";
 
 /// What a run must have done at least once in so many seeds, after its clusters were complete.
-const COMMON: [(&str, &str, u64); 3] = [
+const COMMON: [(&str, &str, u64); 5] = [
     ("elections", "a replica stands for election", 1),
     ("adoptions", "an adoption begins", 4),
     ("snapshots", "a snapshot is installed", 2),
+    (
+        "deaths for waiting clients",
+        "a node is declared dead for its waiting clients",
+        50,
+    ),
+    (
+        "deaths for a hung disk",
+        "a node with a hung disk is declared dead",
+        100,
+    ),
 ];
 
 const PREFIX: &str = "reached ";

@@ -10,6 +10,9 @@ use super::super::world::World;
 const FULL_MS: (u64, u64) = (300, 8_000);
 /// A stall is short, or outlasts the patience of a commit and of an adopter.
 const STALL_MS: [(u64, u64); 3] = [(50, 1_000), (1_000, 6_000), (6_000, 13_000)];
+/// A node reports its disk after 5 s, and is declared dead a lease later. The healing waits for at least 12.5 s.
+const HUNG_MS: (u64, u64) = (7_000, 12_000);
+const HANGS_WITHIN_MS: u64 = 2_000;
 /// Nothing, a few blocks, less than the reserve, and less than a follower leaves free.
 const ROOM_BYTES: [u64; 4] = [0, 32 << 10, 4 << 20, 48 << 20];
 /// A node is away for less than `dead-node-timeout`, for a little more, or until its store is adopted.
@@ -85,6 +88,13 @@ pub(super) fn plan(world: &mut World, faults: &mut Faults, during: (u64, u64)) -
         // the main Raft has to do without the owner and the adopter
         deposes_adopter: world.nodes.len() >= 5 && !world.chance(4),
     }
+}
+
+/// Plans an outage in which a node runs on, but its disk hangs until its store is adopted.
+pub(super) fn hang(world: &mut World, faults: &mut Faults) {
+    let at_ms = world.now_ms + world.between((1, HANGS_WITHIN_MS));
+    let stall = Fault::Stall(world.any_node(), world.between(HUNG_MS));
+    faults.planned.push((at_ms, stall));
 }
 
 /// 0 in half of the seeds, and else up to `most`.

@@ -364,7 +364,9 @@ impl Durability {
             Fault::Kill(_) | Fault::Start(_) => self.kind.kills,
             _ => self.kind.faults,
         });
-        if self.kind.outage {
+        if self.kind.outage && self.kind.copies && self.world.chance(4) {
+            disk_faults::hang(&mut self.world, &mut self.faults);
+        } else if self.kind.outage {
             self.faults.plan_outage(&mut self.world, self.kind.shared);
         }
         if self.kind.bypass {
