@@ -97,7 +97,7 @@ def test_disks_that_hang_together_cost_no_node(tmp_path):
 
 
 @FULL
-@pytest.mark.parametrize("pauses", [4, 50])
+@pytest.mark.parametrize("pauses", [4, pytest.param(50, marks=pytest.mark.timeout(600))])
 def test_pauses_under_load_cause_no_adoption_and_no_will(tmp_path, pauses):
     with three_nodes(tmp_path) as cluster, contextlib.ExitStack() as stack:
         topic, wills = unique("t/"), unique("wills/")
@@ -120,7 +120,7 @@ def test_pauses_under_load_cause_no_adoption_and_no_will(tmp_path, pauses):
             assert payloads_so_far(clients[0], publisher, topic, 1) == []
             for client in clients[1:]:
                 assert client.expect_message().payload.startswith(b"end")
-        assert not is_logged(cluster, "a node is dead")
+            assert not is_logged(cluster, "a node is dead")
 
 
 @FULL

@@ -38,6 +38,7 @@ from harness.faults.power import Power
 from harness.namespaces import Namespaces
 from harness.releases.upgrade import upgraded_in_turn
 from harness.servers.redis import Redis
+from harness.sessions import await_adoption
 from harness.traffic.crowd import Crowd, Mortal, Receiver, Sender
 from harness.traffic.tally import LEASE_SECONDS, Tally
 
@@ -313,6 +314,26 @@ def restart_all(scene):
         scene.endure(restarted_in_turn(scene.cluster, scene.place))
 
 
+def restart_all_with_kills(scene):
+    """After the first step the restarted node is killed and adopted, and after the second the node that is yet to restart."""
+    cluster = scene.cluster
+    victims = [(scene.place, None), ((scene.place + 2) % 3, scene.plan.previous)]
+
+    def kill_amid_traffic():
+        scene.await_traffic()
+        if victims:
+            place, program = victims.pop(0)
+            cluster.nodes[place].kill()
+            await_adoption(cluster, place)
+            cluster.nodes[place] = cluster.spawn(place, program=program)
+            cluster.await_ready(seconds=READY_SECONDS)
+            cluster.await_copies(place, READY_SECONDS)
+            scene.await_traffic()
+
+    scene.begin()
+    scene.endure(upgraded_in_turn(cluster, scene.place, kill_amid_traffic))
+
+
 @contextlib.contextmanager
 def lossy(cluster, place, directions, percent=100):
     """`directions` are (sender, receiver), counted from `place` on."""
@@ -337,7 +358,10 @@ KILLS_OF_ONE = {
     "kill-old-holder": Fault(anyone, functools.partial(kill_during_handovers, gives=True), 15),
     "kill-new-holder": Fault(anyone, functools.partial(kill_during_handovers, gives=False), 15),
 }
-OF_REPLICAS = {"replicas-on-off": Fault(anyone, plain(replicas_on_and_off), 4, PLACES)}
+OF_REPLICAS = {
+    "replicas-on-off": Fault(anyone, plain(replicas_on_and_off), 4, PLACES),
+    "rolling-restart-kills": Fault(anyone, restart_all_with_kills, 0, PLACES),
+}
 FAULTS = {
     **KILLS_OF_ONE,
     "kill-all": Fault(anyone, plain(all_killed), 2, PLACES),
@@ -441,7 +465,7 @@ def main():
     asked = arguments()
     describe = ["git", "describe", "--always", "--dirty", "--exclude=*"]
     commit = asked.commit or subprocess.run(describe, capture_output=True, text=True).stdout.strip() or "-"
-    previous = dict.fromkeys(("rolling-restart", "replicas-on-off"), asked.previous)
+    previous = dict.fromkeys(("rolling-restart", *OF_REPLICAS), asked.previous)
     plans = [
         Plan(
             fault,

@@ -37,6 +37,15 @@ def test_nothing_acknowledged_is_lost(previous, store, tmp_path):
     assert figures["acked"] > 0
 
 
+@pytest.mark.full
+def test_a_kill_of_either_release_in_the_middle_loses_nothing(previous, tmp_path):
+    plan = Plan("rolling-restart-kills", margin=1.5, rate=20, dead_node_timeout=6, previous=previous)
+    figures, details = run(plan, parent=tmp_path)
+    print(figures, details)
+    assert figures["verdict"] == "ok", figures
+    assert figures["acked"] > 0
+
+
 def test_tenants_sinks_and_rebalancing_work_after_each_step(previous, tmp_path):
     with contextlib.ExitStack() as stack:
         table = Table(stack.enter_context(contextlib.closing(Postgres())), tmp_path, "tenant text, value int")
