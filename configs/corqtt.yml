@@ -571,8 +571,8 @@ mqtt:
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 0 to 3600 seconds; flag
   # --drain-delay
   #drain-delay: 3s
-  # time after which a silent node is declared dead; at least three leases; the founder's value applies to the
-  # whole cluster
+  # time after which a silent node is declared dead, unless its clients go elsewhere sooner; at least three
+  # leases; the founder's value applies to the whole cluster
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 31536000 seconds
   #dead-node-timeout: 10s
   # time after which a dead node is removed from the cluster; the leader's value applies, so set it equally on
@@ -590,8 +590,8 @@ mqtt:
   # time after which a node that is cut off closes connections of persistent sessions
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
   #fence-timeout: 10s
-  # time after which a peer that acknowledges nothing counts as stalled; messages for its persistent sessions
-  # then go to its outbox
+  # time after which a peer that acknowledges nothing counts as down; the longest wait of a publisher for it,
+  # as with a retained message
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
   #link-stall: 3s
   # time after which the client of an unreachable holder gets a new session, unless the holder's store can be
