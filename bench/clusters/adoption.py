@@ -20,6 +20,7 @@ from harness.cluster import Cluster, await_equal_tables, client, running
 from harness.faults.failover import announce_crash
 from harness.faults.nodes import PLACES, follower
 from harness.figure import Figure, Figures
+from harness.servers.redis import store_flags
 from harness.wire import connect
 
 RESTART_SECONDS, PATIENCE_SECONDS, RETRY_SECONDS = 5, 3600, 0.1
@@ -75,7 +76,7 @@ def crash(cluster: Cluster, place: int, *, is_announced: bool) -> float:
     cluster.nodes[place].kill()
     if is_announced:
         # 0.7.0 refuses the command, as its unit does not have it
-        announce_crash(conf)
+        announce_crash(conf, *store_flags(cluster.store, cluster.directory / str(place) / "store"))
     return began
 
 

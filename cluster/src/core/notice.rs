@@ -25,6 +25,8 @@ const STARTING: u8 = 0x81;
 const CRASHED: u8 = 0x82;
 /// A peer that is down delays the restart after a crash by this long.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(1);
+/// A node whose store was adopted serves nobody until it has all of it back. Beyond this size, a restart is much quicker.
+const ADOPTED_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Notice {
@@ -83,14 +85,19 @@ impl Notifier {
     }
 }
 
-/// Tells the peers that the node's process has ended, so that its leader need not wait for the end of its lease.
+/// Tells the peers that the node's process has ended, so that its leader need not wait for the end of its lease. A node with a large
+/// store asks them instead to wait for its restart.
 ///
 /// # Errors
 /// The node is running, or its Raft directory or credentials cannot be used.
-pub fn announce_crash(settings: &CoreSettings) -> io::Result<()> {
+pub fn announce_crash(settings: &CoreSettings, store_bytes: u64) -> io::Result<()> {
     // held to the end, so that no process begins to use the incarnation that is announced
     let _proof = recovery::lock(&settings.directory)?;
-    let notice = Notice::Crashed(LocalNode::last_incarnation(&settings.directory)?);
+    let boot = LocalNode::last_incarnation(&settings.directory)?;
+    let notice = match store_bytes > ADOPTED_BYTES_MAX {
+        true => Notice::Starting(boot.0),
+        false => Notice::Crashed(boot),
+    };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

@@ -14,6 +14,6 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
     };
     let directory = &settings.raft_dir;
     let core = corqtt_node::cluster::offline_settings(cluster, &settings.node_name, directory)?;
-    corqtt_cluster::announce_crash(&core)
+    corqtt_cluster::announce_crash(&core, corqtt_store::primary_bytes(&settings.storage))
         .with_context(|| format!("the raft directory {}", directory.display()))
 }

@@ -582,6 +582,14 @@ pub fn is_replicated(storage: &StorageSettings) -> bool {
     matches!(storage.way, StorageWay::Redb | StorageWay::Fjall) && has_logs(&storage.path)
 }
 
+/// The disk space of a node's own store, without its copies of the others. 0 unless the store [`is_replicated`].
+pub fn primary_bytes(storage: &StorageSettings) -> u64 {
+    if !is_replicated(storage) {
+        return 0;
+    }
+    room::disk_usage(&storage.path).saturating_sub(room::disk_usage(&storage.path.join(REPLICAS)))
+}
+
 /// Opens the engine of a locked store, and counts a start. Damage that this finds is dealt with by the next call.
 fn begin_at(
     location: &Location<'_>,

@@ -1,12 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How much of a disk's room the queues may take by default, so that they reach `queued-bytes` before the disk is full.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
 /// What each store on a disk needs beside its rows: the reserve, fjall's journal, a replica's log, and the space that a follower
 /// leaves free. Most of them shrink on a small disk, so that half of the room is enough.
 const OVERHEAD_BYTES: u64 = 128 << 20;
 /// One commit holds new messages of about this part of the limit at most.
 const COMMIT_PART: u64 = 8;
 const COMMIT_BYTES_MIN: usize = 512 << 10;
+
+/// The space that the files below a directory take, as far as they can be read.
+pub(crate) fn disk_usage(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let usage = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
+        Err(_) => 0,
+    });
+    usage.sum()
+}
 
 /// What decides one store's share of a disk.
 #[derive(Clone, Copy, Debug)]

@@ -2,6 +2,7 @@
 """A node that has failed is adopted without `dead-node-timeout`, and one that has not keeps its sessions."""
 
 import contextlib
+import os
 import shutil
 
 import pytest
@@ -10,6 +11,7 @@ from harness import V5, unique
 from harness.cluster import get
 from harness.faults.failover import ROLES, announce_crash, fail_over, hang, three_nodes
 from harness.faults.nodes import PLACES, follower, stopped
+from harness.servers.redis import store_flags
 from harness.sessions import ADOPTION_SECONDS, admitted, asking, is_logged, is_unanswered, payloads_so_far, sleeper, throughout
 from harness.wire import CONNACK, opened, will_of
 
@@ -54,6 +56,26 @@ def test_a_crash_is_announced_only_for_a_node_that_has_ended_and_alone_causes_no
             cluster.nodes[other].await_line("reports that it has crashed")
         cluster.bring_back(place)
         assert admitted(cluster.nodes[place], V5, name)[1].resumed
+        assert not is_logged(cluster, "adopts the sessions")
+
+
+@FULL
+def test_the_clients_of_a_large_store_wait_for_the_restart_that_follows_a_crash(tmp_path):
+    with three_nodes(tmp_path, cluster=dict(PATIENT)) as cluster:
+        place = follower(cluster)
+        node, name = cluster.nodes[place], unique("c")
+        conf = shutil.copy(node.conf, tmp_path / "node.yml")
+        with contextlib.closing(admitted(node, V5, name)[0]):
+            node.kill()
+        store = cluster.directory / str(place) / "store"
+        with (ballast := store / "ballast").open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, 1 << 30)
+        assert announce_crash(conf, *store_flags(cluster.store, store)).returncode == 0
+        ballast.unlink()
+        with contextlib.closing(asking(cluster.nodes[place - 1], V5, name)) as waiting:
+            assert is_unanswered(waiting, 4)
+            cluster.bring_back(place)
+            assert waiting.expect(CONNACK).resumed
         assert not is_logged(cluster, "adopts the sessions")
 
 

@@ -58,8 +58,8 @@ def hang(cluster: Cluster, place: int, hangs: bool = True) -> None:
     path.touch() if hangs else path.unlink()
 
 
-def announce_crash(conf: Path) -> subprocess.CompletedProcess[str]:
-    command = [binary(), "cluster", "announce-crash", f"--conf={conf}"]
+def announce_crash(conf: Path, *flags: str) -> subprocess.CompletedProcess[str]:
+    command = [binary(), "cluster", "announce-crash", f"--conf={conf}", *flags]
     return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE, check=False)
 
 

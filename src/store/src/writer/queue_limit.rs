@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `queued-bytes` as it is in force. Only new messages can take the queues beyond it.
 
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 use corqtt_port::paging::{QueueOp, QueueUsage, ToPager};
@@ -10,7 +8,7 @@ use corqtt_port::paging::{QueueOp, QueueUsage, ToPager};
 use super::free_space::low_bytes;
 use super::{Waiting, Writer};
 use crate::reserve::Reserve;
-use crate::room::DiskShare;
+use crate::room::{DiskShare, disk_usage};
 
 /// The limit of the queued bytes outside the [allowance](crate::queues::Allowance).
 #[derive(Debug, Default)]
@@ -79,17 +77,6 @@ fn room_at_start(reserve: &Reserve) -> Option<u64> {
         Some((free, total)) => Some(total.min(free + disk_usage(reserve.directory()))),
         None => reserve.free_bytes(),
     }
-}
-
-/// The space that the files below a directory take, as far as they can be read.
-fn disk_usage(directory: &Path) -> u64 {
-    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let usage = entries.map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
-    });
-    usage.sum()
 }
 
 impl Writer {
