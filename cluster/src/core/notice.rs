@@ -11,7 +11,7 @@ use corqtt_quic::Endpoint;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use super::local_node::{LocalNode, member_of};
+use super::local_node::{LocalNode, draw, member_of};
 use super::peer_cache::PeerCache;
 use super::recovery;
 use super::settings::CoreSettings;
@@ -93,10 +93,9 @@ impl Notifier {
 pub fn announce_crash(settings: &CoreSettings, store_bytes: u64) -> io::Result<()> {
     // held to the end, so that no process begins to use the incarnation that is announced
     let _proof = recovery::lock(&settings.directory)?;
-    let boot = LocalNode::last_incarnation(&settings.directory)?;
     let notice = match store_bytes > ADOPTED_BYTES_MAX {
-        true => Notice::Starting(boot.0),
-        false => Notice::Crashed(boot),
+        true => Notice::Starting(draw()?.get()),
+        false => Notice::Crashed(LocalNode::last_incarnation(&settings.directory)?),
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

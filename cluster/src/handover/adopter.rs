@@ -242,9 +242,10 @@ impl Adopter {
     async fn queue_undelivered(&self, only: Option<Vec<String>>) -> Outcome<()> {
         // the store takes a session that it still has for the client's current one
         self.release().await?;
-        // a session that is stranded would pass its queue on, and have the same messages forwarded
-        let is_down = |tables: &Machine| tables.is_down(self.dead);
-        let only = only.filter(|_| !self.proposer.with_tables(is_down));
+        self.settle(only).await
+    }
+
+    async fn settle(&self, only: Option<Vec<String>>) -> Outcome<()> {
         let exchange = self.node.holder.exchange.clone();
         let settle = self.with_store(move |store, targets| {
             let dropped = store.drop_wills(&|id| exchange.is_superseded(id))?;
@@ -334,6 +335,19 @@ impl Adopter {
         let mut below = self.released_below.lock().await;
         let (ended, applied) = (self.proposer)
             .with_tables(|tables| (tables.ended_since(self.dead, *below), tables.applied()));
+        let (stranded, others): (Vec<_>, Vec<_>) =
+            (ended.into_iter()).partition(|(.., fate)| *fate == Fate::Stranded);
+        self.release_sessions(&others).await?;
+        if !stranded.is_empty() {
+            // their forwarding records would send again what their queues have got ahead
+            self.settle(None).await?;
+            self.release_sessions(&stranded).await?;
+        }
+        *below = applied + 1;
+        Ok(())
+    }
+
+    async fn release_sessions(&self, ended: &[(CompactString, u64, Fate)]) -> Outcome<()> {
         for some in ended.chunks(BATCH_SESSIONS) {
             let sessions: Vec<_> = some
                 .iter()
@@ -342,7 +356,6 @@ impl Adopter {
             self.with_store(move |store, targets| store.release_all(&sessions, targets))
                 .await?;
         }
-        *below = applied + 1;
         Ok(())
     }
 

@@ -40,7 +40,7 @@ impl Adopter {
             let is_awaited = clients.iter().any(|id| self.node.pages.is_waiting(id));
             if !is_awaited && self.is_owner_returning() {
                 held[1].extend(clients);
-                self.serve_waiting().await?;
+                held[1].extend(self.serve_waiting().await?);
                 continue;
             }
             let mut fitting = Vec::new();
@@ -114,14 +114,14 @@ impl Adopter {
         adopted.map(|()| left_out)
     }
 
-    /// Adopts one batch of the sessions with short queues whose clients wait, and pauses.
-    async fn serve_waiting(&self) -> Outcome<()> {
-        let waiting = self.waiting_clients().await?;
+    /// Adopts one batch of the sessions with short queues whose clients wait, and pauses. Returns the other waiting clients.
+    async fn serve_waiting(&self) -> Outcome<Vec<CompactString>> {
+        let mut waiting = self.waiting_clients().await?;
         if !waiting.is_empty() {
-            self.adopt_short(waiting).await?;
+            waiting = self.adopt_short(waiting).await?;
         }
         sleep(WAITING_POLL).await;
-        Ok(())
+        Ok(waiting)
     }
 
     /// A batch's worth of the clients that wait at any node. Fails if the adoption is over.
