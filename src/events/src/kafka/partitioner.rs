@@ -1,11 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Chooses the partition of a record, with the results of comqtt's balancers.
 
-use corqtt_port::bridge::Entry;
-
 use super::config::{Balancer, Config};
-use super::record;
-use super::routes::Route;
+use super::record::{self, Item};
 
 /// The state of the balancers for one Kafka topic.
 #[derive(Debug, Default)]
@@ -16,29 +13,28 @@ pub(super) struct Partitioner {
 }
 
 impl Partitioner {
-    /// The partition among `count`, which is above 0, for `entry`, which takes `route`.
-    pub(super) fn choose(
-        &mut self,
-        entry: &Entry<'_>,
-        presence: record::Presence<'_>,
-        route: Option<&Route>,
-        config: &Config,
-        count: usize,
-    ) -> usize {
+    /// Gives the item one of `count` partitions, which is above 0, and returns its index.
+    pub(super) fn assign(&mut self, item: &Item<'_, '_>, config: &Config, count: usize) -> usize {
+        let index = self.choose(item, config, count);
+        item.partition.set(index as i32);
+        index
+    }
+
+    fn choose(&mut self, item: &Item<'_, '_>, config: &Config, count: usize) -> usize {
         let hash = match (config.balancer, config.keeps_order) {
             (Balancer::Crc32, _) => crc32,
             (Balancer::Fnv, _) | (_, true) => fnv,
             (Balancer::RoundRobin, false) => return self.next_in_turn(count),
             (Balancer::LeastBytes, false) => {
-                let bytes = record::record(entry, presence, route, config).bytes();
+                let bytes = record::record(item, config).bytes();
                 return self.least_loaded(bytes as u64, count);
             }
         };
-        let has_own_key = route.is_some_and(|route| route.key.is_some());
+        let has_own_key = item.route.is_some_and(|route| route.key.is_some());
         if config.keeps_order && !has_own_key {
-            hash(entry.client_id.as_bytes(), count)
+            hash(item.entry.client_id.as_bytes(), count)
         } else {
-            hash(&record::key(entry, presence, route), count)
+            hash(&record::key(item), count)
         }
     }
 

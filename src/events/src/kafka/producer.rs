@@ -4,7 +4,6 @@
 //! A partition has one outstanding request at a time, and the next [`Loan`] is taken only when all of this one is delivered
 //! or rejected. That keeps the order within a partition through retries.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,10 +19,10 @@ use super::config::Config;
 use super::letters::{self, Resend};
 use super::metrics::{Cause, Metrics};
 use super::partitioner::Partitioner;
-use super::receiver::{Item, LeaderReceiver};
-use super::record::Presence;
+use super::receiver::LeaderReceiver;
+use super::record::Item;
 use crate::dead_letters::DeadLetters;
-use crate::delivery::{Entry, Exporter, Lender, Loan, Pass, Reader, Receiver, Sender, Sequence};
+use crate::delivery::{Exporter, Lender, Loan, Pass, Reader, Receiver, Sender, Sequence};
 
 const LOAN_BYTES: usize = 1 << 20;
 /// After a loan smaller than [`LINGER_BELOW_BYTES`] the producer waits this long, so that requests are not tiny.
@@ -82,8 +81,9 @@ impl Exporter<Loan> for Producer<'_> {
     }
 
     async fn deliver(&mut self, loan: &Loan) {
-        let sender = self.sender;
-        let items = (sender.reader).decode(loan, |offset, stored| self.item(offset, stored));
+        let (sender, routes) = (self.sender, &self.config.routes);
+        let items =
+            (sender.reader).decode(loan, |offset, stored| Item::new(offset, stored, routes));
         let mut pending = VecDeque::from_iter(&items);
         sender
             .repeat(async |_| self.pass(loan, &mut pending).await)
@@ -169,7 +169,7 @@ impl<'a> Producer<'a> {
     async fn resend(&mut self, entry: &[u8]) -> Result<(), NotAccepted> {
         let entry = letters::decode(entry)
             .ok_or_else(|| NotAccepted::Refused("it cannot be read".to_owned()))?;
-        let item = self.item(0, entry);
+        let item = Item::new(0, entry, &self.config.routes);
         let mut answer = self.send_alone(&item).await;
         if matches!(answer, Err(NotAccepted::Failed(_))) {
             self.kafka.forget_leaders();
@@ -185,7 +185,7 @@ impl<'a> Producer<'a> {
         let leaders = self.kafka.leaders(item.topic).await;
         let leaders = leaders.map_err(NotAccepted::Failed)?;
         let partitioner = self.partitioners.entry(item.topic).or_default();
-        let own = leaders[item.assign(partitioner, self.config, leaders.len())];
+        let own = leaders[partitioner.assign(item, self.config, leaders.len())];
         let found = self.kafka.brokers().find(|(id, _)| **id == own);
         let mut receiver = LeaderReceiver {
             leader: found
@@ -200,24 +200,6 @@ impl<'a> Producer<'a> {
             if let Some(reply) = receiver.send(&[&[item]]).await.pop() {
                 return reply.answer;
             }
-        }
-    }
-
-    fn item<'loan>(&self, offset: u64, stored: Entry<'loan>) -> Item<'a, 'loan> {
-        let routes = &self.config.routes;
-        let presence = Presence::of(&stored.event, stored.origin.node);
-        let entry = stored.event.into_written().into();
-        let route = routes.find(&entry);
-        Item {
-            offset,
-            entry,
-            origin: stored.origin,
-            event_bytes: stored.event_bytes,
-            presence,
-            route,
-            topic: route.map_or(&routes.default_topic, |route| &route.topic),
-            partition: Cell::new(0),
-            is_restamped: Cell::new(false),
         }
     }
 
@@ -236,7 +218,7 @@ impl<'a> Producer<'a> {
         let partitioner = self.partitioners.entry(topic).or_default();
         pending.retain(|item| {
             if item.topic == topic {
-                let at = item.assign(partitioner, config, leaders.len());
+                let at = partitioner.assign(item, config, leaders.len());
                 partitions[at].pending.push_back(*item);
             }
             item.topic != topic

@@ -1,52 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One Kafka broker as a [`Receiver`]: one request for the first records of the partitions that it leads.
 
-use std::cell::Cell;
-
 use corqtt_platform::delivery::{NotAccepted, Reply};
-use corqtt_port::bridge::Entry;
 use corqtt_port::kernel::wall_ms;
 
 use super::client::{Failure, Fit, Leader, Outcome, Request};
 use super::config::Config;
 use super::letters::letter_of;
 use super::metrics::Cause;
-use super::partitioner::Partitioner;
-use super::record::{Presence, record};
-use super::routes::Route;
+use super::record::{Item, record};
 use crate::dead_letters::NewLetter;
-use crate::delivery::{Health, Origin, Receiver};
-
-/// An entry of a loan, and where the current settings send it.
-#[derive(Debug)]
-pub(super) struct Item<'a, 'loan> {
-    pub(super) offset: u64,
-    pub(super) entry: Entry<'loan>,
-    /// For a dead letter.
-    pub(super) origin: Origin<'loan>,
-    pub(super) event_bytes: &'loan [u8],
-    pub(super) presence: Presence<'loan>,
-    pub(super) route: Option<&'a Route>,
-    pub(super) topic: &'a str,
-    /// Chosen anew for each attempt.
-    pub(super) partition: Cell<i32>,
-    /// Kafka refused the entry's time, so its record gets the time of sending.
-    pub(super) is_restamped: Cell<bool>,
-}
-
-impl Item<'_, '_> {
-    /// Chooses one of so many `partitions`, and returns its index.
-    pub(super) fn assign(
-        &self,
-        partitioner: &mut Partitioner,
-        config: &Config,
-        partitions: usize,
-    ) -> usize {
-        let index = partitioner.choose(&self.entry, self.presence, self.route, config, partitions);
-        self.partition.set(index as i32);
-        index
-    }
-}
+use crate::delivery::{Health, Receiver};
 
 /// Each batch is for one partition of `topic`.
 #[derive(Debug)]
@@ -111,7 +75,7 @@ impl LeaderReceiver<'_, '_> {
     fn fill(&self, request: &mut Request, batches: &[&[&Item<'_, '_>]]) {
         for batch in batches {
             for item in *batch {
-                let mut record = record(&item.entry, item.presence, item.route, self.config);
+                let mut record = record(item, self.config);
                 if item.is_restamped.get() {
                     record.timestamp_ms = wall_ms();
                 }
@@ -161,9 +125,12 @@ fn restamp(batch: &[&Item<'_, '_>], positions: &[usize]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use corqtt_port::bridge::Action;
+    use std::cell::Cell;
+
+    use corqtt_port::bridge::{Action, Entry};
 
     use super::*;
+    use crate::delivery::Origin;
 
     #[test]
     fn a_record_is_restamped_once_and_then_waits() {
@@ -177,7 +144,9 @@ mod tests {
             },
             origin: Origin { node: "n1", offset },
             event_bytes: &[],
-            presence: Presence::default(),
+            sequence: None,
+            node: "n1",
+            tenant: "",
             route: None,
             topic: "t",
             partition: Cell::new(0),

@@ -1,16 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 //! An entry as a Kafka record, in comqtt's format.
 
+use std::cell::Cell;
 use std::io::Write as _;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use corqtt_codec::{PublishProperties, namespace};
-use corqtt_port::bridge::{Action, Entry, Event, Kind, Publish};
+use corqtt_port::bridge::{Action, Entry, Publish};
 use serde::{Serialize, Serializer};
 
 use super::config::Config;
-use super::routes::{Route, Value};
+use super::routes::{Route, Routes, Value};
+use crate::delivery::{self, Origin};
+use crate::json::node_of;
 
 /// Room for the names and numbers of a publish's JSON.
 const JSON_FRAME_BYTES: usize = 128;
@@ -33,61 +36,75 @@ impl Record {
     }
 }
 
-/// What an event has beside its [`Entry`]: its tenant, and for a connect or disconnect the fields of `sequence: true`.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Presence<'a> {
-    sequence: Option<u64>,
+/// An entry of a loan, and where the current settings send it.
+#[derive(Debug)]
+pub(super) struct Item<'a, 'loan> {
+    pub(super) offset: u64,
+    pub(super) entry: Entry<'loan>,
+    /// For a dead letter.
+    pub(super) origin: Origin<'loan>,
+    pub(super) event_bytes: &'loan [u8],
+    /// Of a connect or disconnect, with `sequence: true`.
+    pub(super) sequence: Option<u64>,
     /// The client's node.
-    node: &'a str,
+    pub(super) node: &'loan str,
     /// Empty outside a tenant.
-    tenant: &'a str,
+    pub(super) tenant: &'loan str,
+    pub(super) route: Option<&'a Route>,
+    pub(super) topic: &'a str,
+    /// Chosen anew for each attempt.
+    pub(super) partition: Cell<i32>,
+    /// Kafka refused the entry's time, so its record gets the time of sending.
+    pub(super) is_restamped: Cell<bool>,
 }
 
-impl<'a> Presence<'a> {
-    /// `origin` is the node that has queued the event first.
-    pub(super) fn of(event: &Event<'a>, origin: &'a str) -> Self {
-        let dead_node = match event.kind {
-            Kind::Disconnected { node, .. } => node,
-            _ => None,
-        };
+impl<'a, 'loan> Item<'a, 'loan> {
+    pub(super) fn new(offset: u64, stored: delivery::Entry<'loan>, routes: &'a Routes) -> Self {
+        let (sequence, node) = (
+            stored.event.sequence(),
+            node_of(&stored.event, stored.origin.node),
+        );
+        let tenant = stored.event.namespace().map_or("", namespace::tenant);
+        let entry = stored.event.into_written().into();
+        let route = routes.find(&entry);
         Self {
-            sequence: event.sequence(),
-            tenant: event.namespace().map_or("", namespace::tenant),
-            node: dead_node.unwrap_or(origin),
+            offset,
+            entry,
+            origin: stored.origin,
+            event_bytes: stored.event_bytes,
+            sequence,
+            node,
+            tenant,
+            route,
+            topic: route.map_or(&routes.default_topic, |route| &route.topic),
+            partition: Cell::new(0),
+            is_restamped: Cell::new(false),
         }
     }
 }
 
-/// The record of `entry`, which takes `route`.
-pub(super) fn record(
-    entry: &Entry<'_>,
-    presence: Presence<'_>,
-    route: Option<&Route>,
-    config: &Config,
-) -> Record {
-    let (value, headers) = match (&entry.action, route) {
-        (Action::Publish(publish), Some(route)) if route.value == Value::Raw => (
-            publish.payload.to_vec(),
-            headers(entry, publish, presence.tenant),
-        ),
-        _ => (json(entry, presence, config), Vec::new()),
+pub(super) fn record(item: &Item<'_, '_>, config: &Config) -> Record {
+    let (value, headers) = match (&item.entry.action, item.route) {
+        (Action::Publish(publish), Some(route)) if route.value == Value::Raw => {
+            (publish.payload.to_vec(), headers(item, publish))
+        }
+        _ => (json(item, config), Vec::new()),
     };
     Record {
-        key: key(entry, presence, route),
+        key: key(item),
         value,
         headers,
-        timestamp_ms: entry.at_ms,
+        timestamp_ms: item.entry.at_ms,
     }
 }
 
-/// The key of the record of `entry`, which takes `route`.
-pub(super) fn key(entry: &Entry<'_>, presence: Presence<'_>, route: Option<&Route>) -> Vec<u8> {
-    let secs = entry.at_ms / 1000;
-    let template = route.and_then(|route| route.key.as_ref());
+pub(super) fn key(item: &Item<'_, '_>) -> Vec<u8> {
+    let (entry, secs) = (&item.entry, item.entry.at_ms / 1000);
+    let template = item.route.and_then(|route| route.key.as_ref());
     let packet_id = match (&entry.action, template) {
         (Action::Publish(publish), Some(template)) => {
             return template
-                .fill(entry, publish.topic, presence.tenant)
+                .fill(entry, publish.topic, item.tenant)
                 .into_bytes();
         }
         (Action::Connect { .. } | Action::Disconnect { .. }, _) => {
@@ -103,7 +120,8 @@ pub(super) fn key(entry: &Entry<'_>, presence: Presence<'_>, route: Option<&Rout
     key
 }
 
-fn headers(entry: &Entry<'_>, publish: &Publish<'_>, tenant: &str) -> Vec<(&'static str, Vec<u8>)> {
+fn headers(item: &Item<'_, '_>, publish: &Publish<'_>) -> Vec<(&'static str, Vec<u8>)> {
+    let (entry, tenant) = (&item.entry, item.tenant);
     let (qos, retain) = (publish.qos.to_string(), publish.retain.to_string());
     let headers = [
         ("clientid", entry.client_id),
@@ -182,17 +200,18 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-fn json(entry: &Entry<'_>, presence: Presence<'_>, config: &Config) -> Vec<u8> {
+fn json(item: &Item<'_, '_>, config: &Config) -> Vec<u8> {
+    let entry = &item.entry;
     let mut json = Json {
         clientid: entry.client_id,
         username: entry.username,
         ts: entry.at_ms / 1000,
-        sequence: presence.sequence,
-        tenant: presence.tenant,
+        sequence: item.sequence,
+        tenant: item.tenant,
         ..Json::default()
     };
     if config.has_extra_fields {
-        json.node = presence.node;
+        json.node = item.node;
     }
     match &entry.action {
         Action::Connect {
