@@ -343,7 +343,7 @@ pub fn of_bridge(bridge: &kafka::Metrics) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_bridge_records_total";
     let help = "records for Kafka: sent, retried, dropped_full, refused_full or rejected";
-    page.counters(name, help, "outcome", bridge.records());
+    page.counters(name, help, "outcome", bridge.queue().outcomes());
     let name = "corqtt_bridge_errors_total";
     let help = "failed attempts to send or store records, and pauses for a quota";
     page.counters(name, help, "cause", bridge.errors());

@@ -342,7 +342,8 @@ impl Part for kafka::Metrics {
         to.about("the Kafka bridge", "system");
         report_queue(self.queue(), to);
         let rejected = self
-            .records()
+            .queue()
+            .outcomes()
             .into_iter()
             .filter(|(outcome, _)| *outcome == "rejected");
         to.loss(

@@ -51,23 +51,23 @@ pub struct Metrics {
     pub(super) health: Health,
     /// The brokers and the default topic.
     place: String,
-    selector: Option<Selector>,
+    selector: Selector,
 }
 
 impl Metrics {
     pub(super) fn new(queue: Arc<delivery::Metrics>, config: &Config) -> Self {
         let (brokers, routes) = (&config.kafka.brokers, &config.routes);
-        let lanes = 1 + routes.other_topics().len();
+        let lanes = 1 + routes.other_topics.len();
         Self {
             health: Health::new(&WORDING, &brokers.join(","), queue, lanes),
             place: format!("topic {} at {}", routes.default_topic, brokers.join(", ")),
-            selector: Some(config.selector().clone()),
+            selector: config.selector().clone(),
         }
     }
 
     /// The rules and routes that no message can take.
-    pub const fn selector(&self) -> Option<&Selector> {
-        self.selector.as_ref()
+    pub const fn selector(&self) -> &Selector {
+        &self.selector
     }
 
     /// Why the bridge is not up, and the next step.
@@ -87,15 +87,6 @@ impl Metrics {
         &self.place
     }
 
-    pub fn waiting_bytes(&self) -> u64 {
-        self.queue().waiting_bytes()
-    }
-
-    /// Records since start, by outcome.
-    pub fn records(&self) -> [(&'static str, u64); 5] {
-        self.queue().outcomes()
-    }
-
     /// Failed attempts since start, by cause.
     pub fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.health.errors().into_iter()
@@ -106,7 +97,7 @@ impl Metrics {
     pub fn gauges(&self) -> [(&'static str, &'static str, u64); 5] {
         [
             ("corqtt_bridge_up", "1 while Kafka takes records for all topics of the bridge", self.health.is_up().into()),
-            ("corqtt_bridge_buffer_bytes", "bytes of records that wait for Kafka", self.waiting_bytes()),
+            ("corqtt_bridge_buffer_bytes", "bytes of records that wait for Kafka", self.queue().waiting_bytes()),
             ("corqtt_bridge_buffer_disk_bytes", "the part of these bytes that is stored", self.queue().stored_bytes()),
             ("corqtt_bridge_buffer_lost_bytes", "bytes of records that damage to their queue has cost since start", self.queue().lost_bytes.load(Relaxed)),
             ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", self.queue().age_secs()),

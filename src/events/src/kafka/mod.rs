@@ -58,25 +58,20 @@ impl Kafka {
         }
         let queue = delivery::Metrics::new(outputs.get(name), false);
         let metrics = Arc::new(Metrics::new(queue.clone(), &config));
-        let lanes = Vec::from_iter(config.routes.other_topics().into_iter().map(str::to_owned));
         let options = Options {
-            lanes: lanes.clone(),
+            lanes: config.routes.other_topics.clone(),
             old: BufferFile::open(&config.directory.join("bridge.redb"), &config.node, &queue)?,
             ..Options::new("kafka-producer")
         };
         let outlet = KafkaOutlet {
             metrics: metrics.clone(),
-            lanes,
             config: config.clone(),
         };
-        let parts = producer::Parts {
-            config,
-            metrics: metrics.clone(),
-            dead_letters,
-        };
+        let own = metrics.clone();
         let (resend_to, resends) = mpsc::channel(1);
-        let producers =
-            async move |readers: &[Reader]| producer::run(&parts, readers, resends).await;
+        let producers = async move |readers: &[Reader]| {
+            producer::run(&config, &own.health, &dead_letters, readers, resends).await;
+        };
         Ok(Self {
             driver: Driver::start(host, options, queue, producers)?,
             metrics,

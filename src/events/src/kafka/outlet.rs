@@ -17,8 +17,6 @@ const DEFAULT_LANE: &str = "";
 pub(super) struct KafkaOutlet {
     pub(super) config: Arc<Config>,
     pub(super) metrics: Arc<Metrics>,
-    /// Those beside the default one, in the order of their readers.
-    pub(super) lanes: Vec<String>,
 }
 
 impl Outlet for KafkaOutlet {
@@ -62,7 +60,12 @@ impl Outlet for KafkaOutlet {
 
     fn is_blocked(&self, _client_id: &str, topic: Option<&str>) -> bool {
         let lane = self.lane(topic);
-        let other = self.lanes.iter().position(|name| name == lane);
+        let other = self
+            .config
+            .routes
+            .other_topics
+            .iter()
+            .position(|name| name == lane);
         self.metrics.health.is_blocked(other.map_or(0, |at| at + 1))
     }
 }

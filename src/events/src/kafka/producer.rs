@@ -5,7 +5,6 @@
 //! or rejected. That keeps the order within a partition through retries.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -17,12 +16,12 @@ use tokio::sync::mpsc;
 use super::client::{Failure, Kafka, METADATA_AGE_MAX};
 use super::config::Config;
 use super::letters::{self, Resend};
-use super::metrics::{Cause, Metrics};
+use super::metrics::Cause;
 use super::partitioner::Partitioner;
 use super::receiver::LeaderReceiver;
 use super::record::Item;
 use crate::dead_letters::DeadLetters;
-use crate::delivery::{Exporter, Lender, Loan, Pass, Reader, Receiver, Sender, Sequence};
+use crate::delivery::{Exporter, Health, Lender, Loan, Pass, Reader, Receiver, Sender, Sequence};
 
 const LOAN_BYTES: usize = 1 << 20;
 /// After a loan smaller than [`LINGER_BELOW_BYTES`] the producer waits this long, so that requests are not tiny.
@@ -33,19 +32,17 @@ const BACKOFF: Backoff = Backoff {
     max: Duration::from_secs(2),
 };
 
-/// What the producers share.
-#[derive(Debug)]
-pub(super) struct Parts {
-    pub(super) config: Arc<Config>,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) dead_letters: Arc<DeadLetters>,
-}
-
 /// Runs a producer for each lane, and one for the dead letters that are sent again.
-pub(super) async fn run(parts: &Parts, readers: &[Reader], mut resends: mpsc::Receiver<Resend>) {
-    let sender = |reader| Sender::new(reader, &parts.metrics.health, &parts.dead_letters, BACKOFF);
+pub(super) async fn run(
+    config: &Config,
+    health: &Health,
+    dead_letters: &DeadLetters,
+    readers: &[Reader],
+    mut resends: mpsc::Receiver<Resend>,
+) {
+    let sender = |reader| Sender::new(reader, health, dead_letters, BACKOFF);
     let senders = Vec::from_iter(readers.iter().map(sender));
-    let producer = |sender| Producer::new(&parts.config, sender);
+    let producer = |sender| Producer::new(config, sender);
     let resend = async {
         let mut producer = producer(&senders[0]);
         while let Some((entry, reply_to)) = resends.recv().await {
@@ -123,14 +120,10 @@ impl<'a> Producer<'a> {
     /// Asks for the queue's topic. Returns the time until the next probe.
     async fn check_topic(&mut self) -> Duration {
         let routes = &self.config.routes;
-        let others = routes.other_topics();
-        let own = self
-            .sender
-            .reader
-            .lane()
-            .checked_sub(1)
-            .and_then(|at| others.get(at));
-        let topic = own.copied().unwrap_or(&routes.default_topic);
+        let topic = match self.sender.reader.lane() {
+            0 => &routes.default_topic,
+            lane => &routes.other_topics[lane - 1],
+        };
         match self.kafka.leaders(topic).await {
             Err(failure) => {
                 self.failed(topic, &failure);

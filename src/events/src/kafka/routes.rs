@@ -8,6 +8,8 @@ use corqtt_port::bridge::{Action, Entry};
 #[derive(Debug)]
 pub(super) struct Routes {
     pub(super) default_topic: String,
+    /// The other Kafka topics that routes lead to, each once. Each has a lane, in this order.
+    pub(super) other_topics: Vec<String>,
     routes: Vec<Route>,
     filters: FilterSet,
 }
@@ -32,20 +34,16 @@ pub(super) enum Value {
 
 impl Routes {
     pub(super) fn new(default_topic: String, routes: Vec<Route>) -> Self {
+        let mut other_topics = Vec::from_iter(routes.iter().map(|route| route.topic.clone()));
+        other_topics.retain(|name| *name != default_topic);
+        other_topics.sort_unstable();
+        other_topics.dedup();
         Self {
             default_topic,
+            other_topics,
             filters: FilterSet::new(routes.iter().map(|route| &route.filter)),
             routes,
         }
-    }
-
-    /// The other Kafka topics that routes lead to, each once.
-    pub(super) fn other_topics(&self) -> Vec<&str> {
-        let topics = self.routes.iter().map(|route| route.topic.as_str());
-        let mut topics: Vec<_> = topics.filter(|name| *name != self.default_topic).collect();
-        topics.sort_unstable();
-        topics.dedup();
-        topics
     }
 
     /// The first route that matches, if the entry is a publish.

@@ -85,9 +85,10 @@ async fn describe(sources: &Sources) -> Result<System, Failure> {
             description: bridge.place().to_owned(),
             up: bridge.is_up(),
             counters: bridge
-                .records()
+                .queue()
+                .outcomes()
                 .into_iter()
-                .chain([("waiting_bytes", bridge.waiting_bytes())])
+                .chain([("waiting_bytes", bridge.queue().waiting_bytes())])
                 .map(named)
                 .chain(errors)
                 .collect(),

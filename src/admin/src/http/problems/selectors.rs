@@ -24,8 +24,7 @@ impl Selectors {
             sources
                 .bridge
                 .as_ref()
-                .and_then(|kafka| kafka.selector())
-                .cloned(),
+                .map(|kafka| kafka.selector().clone()),
         );
         near_misses::add(sources, &mut all, names_topics).await;
         // a node that has not joined does not know the tenants yet
