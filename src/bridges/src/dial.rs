@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Connects to a remote broker, and says what to do if that fails.
 
-mod versions;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::num::NonZeroU16;
@@ -26,7 +24,6 @@ use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::ClientRequestBuilder;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
-pub(super) use self::versions::Versions;
 use super::handshake::{self, Accepted, Failure};
 use super::limits::Limits;
 use super::link::{Link, Socket, Stream};
@@ -67,6 +64,8 @@ pub(super) struct Pass {
 #[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) settings: Arc<MqttBridgeSettings>,
+    /// The version to ask for first.
+    pub(super) version: Version,
     /// The limits of this broker.
     pub(super) local: Limits,
     pub(super) broker_id: String,
@@ -79,13 +78,13 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    pub(super) async fn try_addresses(self, versions: Versions) -> Pass {
+    pub(super) async fn try_addresses(self) -> Pass {
         if self.keeps_order {
             self.placement.await_earlier_messages().await;
         }
         let mut pass = Pass::default();
         for (index, endpoint) in self.settings.endpoints.iter().enumerate() {
-            match self.dial(index, versions, &mut pass.is_in_doubt).await {
+            match self.dial(index, &mut pass.is_in_doubt).await {
                 Ok(dialed) => {
                     pass.dialed = Some(dialed);
                     break;
@@ -101,22 +100,19 @@ impl Dialer {
         self.open(&self.settings.endpoints[0]).await.is_ok()
     }
 
-    async fn dial(
-        &self,
-        endpoint: usize,
-        versions: Versions,
-        is_in_doubt: &mut bool,
-    ) -> anyhow::Result<Dialed> {
+    async fn dial(&self, endpoint: usize, is_in_doubt: &mut bool) -> anyhow::Result<Dialed> {
         let settings = self.settings.clone();
         let password = blocking(move || password(&settings)).await?;
         let settings = &*self.settings;
         let mut via = PropertiesBuf::new();
         via.user_property(VIA_PROPERTY, &self.broker_id)?;
-        let mut connect = self.connect_packet(versions.first(), password.as_deref());
+        let mut connect = self.connect_packet(self.version, password.as_deref());
         let fallback = || self.connect_packet(Version::V311, password.as_deref());
         let mut has_via = settings.has_via;
         loop {
             let version = connect.version;
+            // only a refusal leads to 3.1.1, and no close: a load balancer without a backend closes too
+            let may_fall_back = settings.version.is_none() && version.is_v5();
             has_via &= version.is_v5();
             connect.user_properties = if has_via {
                 via.user_properties()
@@ -151,7 +147,7 @@ impl Dialer {
                     });
                 }
                 Err(Failure::Refused(reason, text)) => (reason, text),
-                Err(Failure::NoMqtt) if versions.falls_back(version) => {
+                Err(Failure::NoMqtt) if may_fall_back => {
                     connect = fallback();
                     continue;
                 }
@@ -173,7 +169,7 @@ impl Dialer {
                     return Err(no_connack(&error, &settings.endpoints[endpoint]));
                 }
             };
-            if reason == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION && versions.falls_back(version) {
+            if reason == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION && may_fall_back {
                 connect = fallback();
             } else if !ask_for_less(reason, &mut connect, &mut has_via) {
                 return Err(refusal(reason, &text, password.as_deref()));

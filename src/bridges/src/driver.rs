@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::dial::{Dialer, Pass, Versions};
+use super::dial::{Dialer, Pass};
 use super::flow::Blame;
 use super::identity::{Identity, Rivalry};
 use super::letters::Resend;
@@ -36,7 +36,6 @@ enum Dialing {
 pub(super) struct Driver<'a> {
     relay: Relay<'a>,
     dialer: Dialer,
-    versions: Versions,
     identity: Identity,
     pub(super) rivalry: Rivalry,
     dialing: BoxFuture<'static, Dialing>,
@@ -55,7 +54,6 @@ impl<'a> Driver<'a> {
         rivalry: Rivalry,
     ) -> Self {
         Self {
-            versions: relay.versions(),
             relay,
             dialer,
             identity,
@@ -256,11 +254,11 @@ impl<'a> Driver<'a> {
     }
 
     fn dial_after(&mut self, pause: Duration) {
-        let (dialer, versions) = (self.dialer.clone(), self.versions);
+        let dialer = self.dialer.clone();
         self.dials_at = Instant::now() + pause;
         self.dialing = Box::pin(async move {
             sleep(pause).await;
-            Dialing::Ended(Box::new(dialer.try_addresses(versions).await))
+            Dialing::Ended(Box::new(dialer.try_addresses().await))
         });
     }
 }

@@ -100,7 +100,6 @@ pub(super) struct Subscriptions {
     records: BTreeMap<String, QoS>,
     /// The remote's filters when the local session was opened.
     earlier: FilterSet,
-    prefers_v5: bool,
     owes_retained: bool,
     differences: BTreeMap<String, QoS>,
     retried: Retried,
@@ -114,10 +113,7 @@ impl Subscriptions {
         identity: &Identity,
         existing: Vec<(String, QoS)>,
     ) -> Self {
-        let prefers_v5 = match settings.version {
-            Some(version) => version.is_v5(),
-            None => existing.is_empty() || existing.iter().any(|(filter, _)| filter == PREFERS_V5),
-        };
+        let prefers_v5 = first_version(settings, &existing).is_v5();
         let (mut records, mut plain): (BTreeMap<_, _>, BTreeMap<_, _>) = existing
             .into_iter()
             .partition(|(filter, _)| recorded_filter(filter).is_some());
@@ -161,7 +157,6 @@ impl Subscriptions {
             prefixes: prefixes.collect(),
             earlier: FilterSet::new(earlier),
             records,
-            prefers_v5,
             owes_retained,
             differences,
             retried,
@@ -220,10 +215,6 @@ impl Subscriptions {
     /// Whether the remote may have queued a message with this topic for a rule that the bridge had.
     pub(super) fn was_subscribed(&self, topic: TopicName<'_>) -> bool {
         self.earlier.matches(topic)
-    }
-
-    pub(super) const fn prefers_v5(&self) -> bool {
-        self.prefers_v5
     }
 
     pub(super) const fn owes_retained(&self) -> bool {
@@ -298,6 +289,17 @@ impl Subscriptions {
                 .prefixes
                 .iter()
                 .any(|prefix| record.starts_with(prefix))
+    }
+}
+
+/// The version that a bridge with these local subscriptions asks for. Only in 5.0 can a remote say that it refuses a message, so a
+/// bridge without `protocol` prefers that.
+pub(super) fn first_version(settings: &MqttBridgeSettings, existing: &[(String, QoS)]) -> Version {
+    let prefers_v5 = existing.is_empty() || existing.iter().any(|(filter, _)| filter == PREFERS_V5);
+    match settings.version {
+        Some(written) => written,
+        None if prefers_v5 => Version::V5,
+        None => Version::V311,
     }
 }
 

@@ -24,6 +24,7 @@ use super::order::Order;
 use super::placement::Placement;
 use super::relay::{LeftOpen, Relay};
 use super::status::Status;
+use super::subscriptions::first_version;
 
 const STANDBY_POLL: Duration = Duration::from_millis(100);
 /// The least time between two local connections.
@@ -196,6 +197,7 @@ impl Task {
         let dialer = Dialer {
             keeps_order: local.has_session && settings.inbound.iter().any(is_queued),
             settings: settings.clone(),
+            version: first_version(&settings, &session.subscriptions),
             local: local.limits,
             broker_id,
             placement,

@@ -9,7 +9,7 @@ use humantime::format_duration;
 
 use super::Relay;
 use crate::conflicts::{Conflict, Flows};
-use crate::dial::{Dialed, Versions};
+use crate::dial::Dialed;
 use crate::handshake::{describe, state_message};
 use crate::remote::Remote;
 use crate::requests::Request;
@@ -20,10 +20,6 @@ use crate::subscriptions::Change;
 const DOUBT_MS: u64 = 30_000;
 
 impl Relay<'_> {
-    pub(crate) fn versions(&self) -> Versions {
-        Versions::new(self.settings.version, self.subscriptions.prefers_v5())
-    }
-
     pub(crate) async fn attach(&mut self, dialed: Dialed, now_ms: u64) {
         let (endpoint, is_present) = (dialed.endpoint, dialed.accepted.has_session);
         let version = dialed.accepted.limits.version;
