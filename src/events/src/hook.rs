@@ -23,10 +23,7 @@ pub(super) fn start(
     host: (&Arc<Spools>, &watch::Sender<Orders>),
     output: Arc<Output>,
 ) -> anyhow::Result<Driver> {
-    let exporter = async move |readers: &[Reader]| {
-        let reader = &readers[0];
-        reader.feed(HookExporter { hook, reader }).await;
-    };
+    let exporter = async move |readers: &[Reader]| readers[0].feed(hook).await;
     Driver::start(
         host,
         Options::new("hook-events"),
@@ -35,19 +32,14 @@ pub(super) fn start(
     )
 }
 
-struct HookExporter<'a> {
-    hook: Box<dyn EventHook>,
-    reader: &'a Reader,
-}
-
-impl Exporter<Loan> for HookExporter<'_> {
+impl Exporter<Loan> for Box<dyn EventHook> {
     fn loan_bytes(&self) -> usize {
         LOAN_BYTES
     }
 
     async fn deliver(&mut self, loan: &Loan) {
-        for event in self.reader.decode(loan, |_, entry| entry.event) {
-            self.hook.on_event(&event).await;
+        for event in loan.decode(|_, entry| entry.event) {
+            self.on_event(&event).await;
         }
     }
 }

@@ -12,9 +12,7 @@ use std::time::{Duration, Instant};
 use corqtt_codec::{Message, QoS, namespace};
 use corqtt_port::bridge::{Event, Kind};
 use corqtt_port::inspect::Refusal;
-use corqtt_port::mailbox::Sender;
 use corqtt_shards::{Outcome, Probe};
-use futures_channel::oneshot;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
@@ -37,71 +35,60 @@ pub(super) fn start(
     host: (&Arc<Spools>, &watch::Sender<Orders>),
     metrics: Arc<Metrics>,
 ) -> anyhow::Result<Driver> {
-    let (node, shards) = (host.0.outputs().node().into(), host.0.probes().to_vec());
-    let exporter = async move |readers: &[Reader]| {
-        let reader = &readers[0];
-        let topics = Topics {
-            node,
-            shards,
-            reader,
-            cut_off_at: Cell::default(),
-        };
-        reader.feed(topics).await;
+    let topics = Topics {
+        spools: host.0.clone(),
+        metrics: metrics.clone(),
+        cut_off_at: Cell::default(),
     };
+    let exporter = async move |readers: &[Reader]| readers[0].feed(topics).await;
     Driver::start(host, Options::new("topics-publish"), metrics, exporter)
 }
 
-struct Topics<'a> {
-    node: Arc<str>,
-    shards: Vec<Sender<Probe>>,
-    reader: &'a Reader,
+struct Topics {
+    spools: Arc<Spools>,
+    metrics: Arc<Metrics>,
     /// When a shard last had no lease.
     cut_off_at: Cell<Option<Instant>>,
 }
 
-impl Exporter<Loan> for Topics<'_> {
+impl Exporter<Loan> for Topics {
     fn loan_bytes(&self) -> usize {
         LOAN_BYTES
     }
 
     async fn deliver(&mut self, loan: &Loan) {
         // one shard publishes all events of a client, which keeps their order
-        let mut by_shard = vec![Vec::new(); self.shards.len()];
-        for event in self.reader.decode(loan, |_, entry| entry.event) {
-            by_shard[xxh3_64(event.client_id.as_bytes()) as usize % self.shards.len()].push(event);
+        let shards = self.spools.probes().len();
+        let mut by_shard = vec![Vec::new(); shards];
+        for event in loan.decode(|_, entry| entry.event) {
+            by_shard[xxh3_64(event.client_id.as_bytes()) as usize % shards].push(event);
         }
-        join_all(
-            self.shards
-                .iter()
-                .zip(&by_shard)
-                .map(|(shard, events)| self.publish(shard, events)),
-        )
-        .await;
+        let numbered = by_shard.iter().enumerate();
+        join_all(numbered.map(|(shard, events)| self.publish(shard, events))).await;
     }
 }
 
-impl Topics<'_> {
-    async fn publish(&self, shard: &Sender<Probe>, events: &[Event<'_>]) {
-        let metrics = self.reader.metrics();
+impl Topics {
+    async fn publish(&self, shard: usize, events: &[Event<'_>]) {
+        let metrics = &self.metrics;
         for events in events.chunks(MESSAGES_PER_PROBE) {
             let messages: Arc<[_]> = events
                 .iter()
                 .filter_map(|event| self.message(event))
                 .collect();
             let sent = loop {
-                let (reply_to, answer) = oneshot::channel();
-                shard.push(Probe::Publish(messages.clone(), reply_to));
+                let publish = |reply_to| Probe::Publish(messages.clone(), reply_to);
                 let is_recovering = || {
                     self.cut_off_at
                         .get()
                         .is_some_and(|at| at.elapsed() < RECOVERY)
                 };
-                let pause = match answer.await {
-                    Ok(Outcome::Done) => break messages.len(),
-                    Ok(Outcome::Refused(Refusal::Quota)) if is_recovering() => RECOVERY_RETRY,
+                let pause = match self.spools.ask(shard, publish).await {
+                    Some(Outcome::Done) => break messages.len(),
+                    Some(Outcome::Refused(Refusal::Quota)) if is_recovering() => RECOVERY_RETRY,
                     // one subscriber's full queue must not hold up the other subscribers
-                    Ok(Outcome::Refused(Refusal::Quota)) => break 0,
-                    Ok(Outcome::Refused(Refusal::NoLease)) => {
+                    Some(Outcome::Refused(Refusal::Quota)) => break 0,
+                    Some(Outcome::Refused(Refusal::NoLease)) => {
                         self.cut_off_at.set(Some(Instant::now()));
                         RETRY
                     }
@@ -119,6 +106,7 @@ impl Topics<'_> {
 
     /// `None` if the client id makes the topic longer than MQTT allows.
     fn message(&self, event: &Event<'_>) -> Option<Message> {
+        let node = self.spools.outputs().node();
         let last = match event.kind {
             Kind::Connected { .. } => "connected",
             _ => "disconnected",
@@ -126,7 +114,7 @@ impl Topics<'_> {
         let (own, client_id) = namespace::split_id(event.client_id);
         let mut topic = format!(
             "$SYS/brokers/{}/clients/{}/{last}",
-            json::node_of(event, &self.node),
+            json::node_of(event, node),
             level(client_id)
         );
         if let Some(own) = own {
@@ -134,7 +122,7 @@ impl Topics<'_> {
         }
         u16::try_from(topic.len()).ok()?;
         let mut payload = Vec::with_capacity(384);
-        json::write(event, &self.node, Medium::Topic, &mut payload);
+        json::write(event, node, Medium::Topic, &mut payload);
         Some(Message {
             topic: topic.into(),
             qos: QoS::AtLeastOnce,

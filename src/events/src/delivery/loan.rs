@@ -17,6 +17,7 @@ pub(crate) struct Loan {
     pub(super) position: u64,
     pub(super) chunks: Vec<Arc<Message>>,
     pub(super) dropped_below: Arc<AtomicU64>,
+    pub(super) metrics: Arc<Metrics>,
 }
 
 impl Loan {
@@ -30,11 +31,7 @@ impl Loan {
     }
 
     /// Makes an item of each entry and its position. Reports what is damaged.
-    pub(super) fn decode<'a, T>(
-        &'a self,
-        metrics: &Metrics,
-        mut item: impl FnMut(u64, Entry<'a>) -> T,
-    ) -> Vec<T> {
+    pub(crate) fn decode<'a, T>(&'a self, mut item: impl FnMut(u64, Entry<'a>) -> T) -> Vec<T> {
         let (mut items, mut position) = (Vec::new(), self.position);
         for message in &self.chunks {
             let end = position + message.payload.len() as u64;
@@ -46,7 +43,8 @@ impl Loan {
                 items.push(item(position, entry));
                 position += bytes;
             }
-            metrics.count_damaged(end - std::mem::replace(&mut position, end));
+            self.metrics
+                .count_damaged(end - std::mem::replace(&mut position, end));
         }
         items
     }

@@ -112,6 +112,7 @@ impl Queue {
             position: self.end,
             chunks: taken.iter().map(|read| read.message.clone()).collect(),
             dropped_below: self.dropped_below.clone(),
+            metrics: self.metrics.clone(),
         };
         self.end += loan.bytes() as u64;
         self.lent.extend(taken);

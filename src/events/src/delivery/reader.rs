@@ -8,7 +8,6 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use super::Orders;
-use super::entry::Entry;
 use super::feed::{Exporter, Lender, feed};
 use super::lanes::Lanes;
 use super::loan::Loan;
@@ -79,15 +78,6 @@ impl Reader {
             return None;
         }
         self.queue.lock().await.lend(&self.lanes, bytes).await
-    }
-
-    /// See [`Loan::decode`].
-    pub(crate) fn decode<'a, T>(
-        &self,
-        loan: &'a Loan,
-        item: impl FnMut(u64, Entry<'a>) -> T,
-    ) -> Vec<T> {
-        loan.decode(&self.metrics, item)
     }
 
     pub(super) fn oldest_ms(&self) -> Option<u64> {

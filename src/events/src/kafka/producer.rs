@@ -79,8 +79,7 @@ impl Exporter<Loan> for Producer<'_> {
 
     async fn deliver(&mut self, loan: &Loan) {
         let (sender, routes) = (self.sender, &self.config.routes);
-        let items =
-            (sender.reader).decode(loan, |offset, stored| Item::new(offset, stored, routes));
+        let items = loan.decode(|offset, stored| Item::new(offset, stored, routes));
         let mut pending = VecDeque::from_iter(&items);
         sender
             .repeat(async |_| self.pass(loan, &mut pending).await)

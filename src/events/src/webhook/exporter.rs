@@ -124,7 +124,7 @@ impl<'a> HttpExporter<'a> {
     fn render(&self, loan: &Loan) -> Vec<Item> {
         let mut text = Vec::with_capacity(2 * loan.bytes());
         let mut client_ids = HashMap::<_, Rc<str>>::default();
-        let events = self.reader.decode(loan, |position, entry| {
+        let events = loan.decode(|position, entry| {
             let Origin { node, offset } = entry.origin;
             let id = xxh3_128_with_seed(
                 entry.event_bytes,
