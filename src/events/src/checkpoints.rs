@@ -75,7 +75,7 @@ pub(super) struct Checkpoints {
     orphans: Vec<RowId>,
     watched: Vec<RowId>,
     /// Open while a spool still has a disconnect of `watched`.
-    watches: Vec<Receiver<()>>,
+    watch: Option<Receiver<()>>,
     removable: VecDeque<RowId>,
 }
 
@@ -93,10 +93,10 @@ impl Checkpoints {
 
     /// Ends the current checkpoint if it is reached, and begins the next with `watch`. The spools must have all added
     /// disconnects. Returns the number of rows that are given up because too many wait.
-    pub(super) fn advance(&mut self, watch: impl FnOnce() -> Vec<Receiver<()>>) -> usize {
-        self.watches
-            .retain_mut(|watch| watch.try_recv() == Err(TryRecvError::Empty));
-        let given_up = match self.watches.is_empty() {
+    pub(super) fn advance(&mut self, watch: impl FnOnce() -> Receiver<()>) -> usize {
+        self.watch
+            .take_if(|watch| watch.try_recv() != Err(TryRecvError::Empty));
+        let given_up = match self.watch.is_none() {
             true => 0,
             false if self.ended.len() < ENDED_MAX => return 0,
             false => self.watched.len(),
@@ -105,7 +105,7 @@ impl Checkpoints {
         if self.has_unwatched() {
             self.watched = std::mem::take(&mut self.orphans);
             self.watched.extend(std::mem::take(&mut self.ended));
-            self.watches = watch();
+            self.watch = Some(watch());
         }
         given_up
     }
@@ -126,18 +126,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_waits_for_every_exporter_unless_too_many_follow() {
+    fn a_row_waits_for_its_checkpoint_unless_too_many_follow() {
         let mut checkpoints = Checkpoints::default();
-        let [(quick, first), (_stuck, second)] = [channel(), channel()];
+        let (_stuck, watch) = channel();
         checkpoints.add(("c".into(), 2), false);
-        checkpoints.advance(|| vec![first, second]);
-        quick.send(()).expect("it is watched");
-        assert_eq!(checkpoints.advance(Vec::new), 0);
+        checkpoints.advance(|| watch);
+        assert_eq!(checkpoints.advance(|| channel().1), 0);
         assert_eq!(checkpoints.poll_removable(), None);
         for number in 0..ENDED_MAX {
             checkpoints.add((number.to_string().into(), 4), false);
         }
-        assert_eq!(checkpoints.advance(Vec::new), 1);
+        assert_eq!(checkpoints.advance(|| channel().1), 1);
         assert_eq!(checkpoints.poll_removable(), Some(("c".into(), 2)));
         assert_eq!(checkpoints.poll_removable(), None);
     }

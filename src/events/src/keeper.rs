@@ -210,13 +210,7 @@ impl Keeper {
 
     fn advance_checkpoints(&mut self) {
         let Some(ledger) = &self.ledger else { return };
-        let watch = || {
-            vec![checkpoints::watch(
-                &self.spools,
-                &self.outputs,
-                ledger.safe_at(),
-            )]
-        };
+        let watch = || checkpoints::watch(&self.spools, &self.outputs, ledger.safe_at());
         let given_up = self.checkpoints.advance(watch);
         if given_up > 0 {
             self.intake
