@@ -53,11 +53,7 @@ impl BufferFile {
             return Ok(None);
         };
         // a damaged file is replaced when it is read
-        let extents = rows.extents().unwrap_or_default();
-        let bytes = extents
-            .iter()
-            .map(|(_, first, last, bytes)| last + *bytes as u64 - first)
-            .sum();
+        let bytes = rows.spanned_bytes().unwrap_or(0);
         metrics.file_bytes.store(bytes, Relaxed);
         log::info!(path:% = path.display(), bytes = bytes; "an earlier release has left events, which are sent first");
         Ok(Some(Arc::new(Self {

@@ -62,10 +62,10 @@ impl Rows {
         &self.path
     }
 
-    /// Each name with its first and its last row's number, and the size of that last row.
-    pub(crate) fn extents(&self) -> anyhow::Result<Vec<(String, u64, u64, usize)>> {
+    /// The bytes from each name's first row to the end of its last, in a table whose numbers are offsets.
+    pub(crate) fn spanned_bytes(&self) -> anyhow::Result<u64> {
         self.with_table(|table| {
-            let (mut extents, mut first) = (Vec::new(), table.first()?);
+            let (mut bytes, mut first) = (0, table.first()?);
             while let Some((key, _)) = first {
                 let (name, start) = key.value();
                 if let Some((last, value)) = table
@@ -73,11 +73,11 @@ impl Rows {
                     .next_back()
                     .transpose()?
                 {
-                    extents.push((name.to_owned(), start, last.value().1, value.value().len()));
+                    bytes += last.value().1 + value.value().len() as u64 - start;
                 }
                 first = table.range((name, u64::MAX)..)?.next().transpose()?;
             }
-            Ok(extents)
+            Ok(bytes)
         })
     }
 
