@@ -53,6 +53,8 @@ impl ProtocolLevel {
     const LARGE_CLUSTERS: Self = Self(3);
     /// The tables have a ledger of the connections that presence events have reported.
     pub(crate) const LEDGER: Self = Self(6);
+    /// A due will is assigned to the node that its client has connected to, if there is one.
+    pub(crate) const WILLS_FOLLOW_CLIENTS: Self = Self(11);
 
     /// The largest number of members at this level.
     #[must_use]

@@ -11,6 +11,7 @@ use super::output::Output;
 use super::table::{TableMetrics, metrics, sum};
 use super::{Machine, rendezvous};
 use crate::entry::{NodeId, Will, WillId};
+use crate::level::ProtocolLevel;
 
 /// A replicated will. The client's own node publishes it, or another node does after that node's death.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -144,7 +145,12 @@ impl Machine {
             let Some(mut wills) = self.state.due.remove(&client_id) else {
                 continue;
             };
-            let sender = rendezvous(&live, &client_id);
+            // only the node of a client that has returned knows whether it has its CONNACK, and so whether to retain the will
+            let returned_at = (self.client(&client_id).and_then(|row| row.connected))
+                .map(|(node, _)| node)
+                .filter(|node| live.contains(node))
+                .filter(|_| self.state.protocol_level >= ProtocolLevel::WILLS_FOLLOW_CLIENTS);
+            let sender = returned_at.or_else(|| rendezvous(&live, &client_id));
             for will in &mut wills {
                 if is_orphaned(will) {
                     self.unassign(will);

@@ -152,7 +152,7 @@ def test_only_the_rejected_events_are_skipped(start, client, receiver, batch, st
     publish_numbered(client(broker, "c"), "a", range(50))
     await_counter(broker, "sent", 48)
     assert numbers(receiver.events)["c"] == [number for number in range(50) if number not in (7, 30)]
-    assert broker.metric("corqtt_webhook_events_total", webhook="backend", outcome="rejected") == 2
+    await_counter(broker, "rejected", 2)
 
 
 def test_no_redirect_is_followed_and_no_secret_is_shown(start, client, receiver):
