@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The queue while no Kafka is there: its limits, its policies, and restarts of the broker."""
 
-import socket
+import socketserver
+import threading
 
 import pytest
 
-from harness import DEADLINE, LARGE_DEADLINE, V311
+from harness import LARGE_DEADLINE, V311
 from harness.broker import resident_bytes
 from harness.outputs.kafka_bridge import await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered
 from harness.transport import LOOPBACK
@@ -117,12 +118,16 @@ def test_the_records_behind_a_full_store_keep_to_their_part_of_the_memory(gate, 
 
 
 def test_an_answer_that_is_too_large_for_the_memory_is_not_read(bridged):
-    with socket.create_server((LOOPBACK, 0)) as server:
-        server.settimeout(DEADLINE)
-        broker, _ = bridged(f"{LOOPBACK}:{server.getsockname()[1]}", conf="mqtt: {limits: {memory-max: 64MiB}}")
-        with server.accept()[0] as connection:
-            connection.sendall((60 * MIB).to_bytes(4))
-            broker.await_line("needs a larger mqtt.limits.memory-max")
+    class Oversized(socketserver.StreamRequestHandler):
+        def handle(self):
+            self.rfile.read(int.from_bytes(self.rfile.read(4)))
+            self.wfile.write((60 * MIB).to_bytes(4))
+
+    with socketserver.TCPServer((LOOPBACK, 0), Oversized) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        broker, _ = bridged(f"{LOOPBACK}:{server.server_address[1]}", conf="mqtt: {limits: {memory-max: 64MiB}}")
+        broker.await_line("needs a larger mqtt.limits.memory-max")
+        server.shutdown()
 
 
 def test_a_stop_without_kafka_leaves_the_records_in_the_store_for_the_next_start(kafka, gate, bridged, client, spawn):
