@@ -181,6 +181,7 @@ def test_webhooks_bridges_and_dead_letters(spawn, tmp_path):
         assert "not done after" in ctl.run("status", "--wait", "--timeout=0", status=7).stderr
         assert "these sources have some: webhook/backend" in ctl.run("dead-letters", "backend", status=5).stderr
         first, _ = ctl.json("dead-letters", "webhook/backend")
+        assert "--limit" in ctl.run("dead-letters", "webhook/backend", "--delete", "-n", "1", "--yes", status=2).stderr
         assert "failed again" in ctl.run("dead-letters", "webhook/backend", "--resend", status=1).stderr
         assert ctl.json("dead-letters", "webhook/backend", "--id", first["id"], "--delete", "--yes") == {"deleted": 1}
         receiver.answer = lambda _request: 200

@@ -421,9 +421,13 @@ impl Part for DeadLetters {
                 None => format!("the {}", source.replacen('/', " ", 1)),
             };
             to.about(subject, "dead-letters");
+            let retries = match source.starts_with("group/") {
+                true => "",
+                false => ", and retries those since its last accepted message by itself",
+            };
             to.warning(
                 true,
-                &format!("has dead letters; an admin can send them again or delete them with corqtt ctl dead-letters {source} --resend or --delete"),
+                &format!("has dead letters{retries}; an admin can send them again or delete them with corqtt ctl dead-letters {source} --resend or --delete"),
             );
             to.append_count("dead letters", size.count);
         }

@@ -529,10 +529,10 @@ pub(super) struct LetterOrder {
     #[arg(long, requires = "source")]
     pub(super) id: Option<u64>,
     /// Send the letters again, and delete those that are accepted
-    #[arg(long, requires = "source")]
+    #[arg(long, requires = "source", conflicts_with = "limit")]
     pub(super) resend: bool,
     /// Delete the letters
-    #[arg(long, requires = "source", conflicts_with = "resend")]
+    #[arg(long, requires = "source", conflicts_with_all = ["resend", "limit"])]
     pub(super) delete: bool,
     #[command(flatten)]
     pub(super) limit: Limit,

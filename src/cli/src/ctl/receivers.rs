@@ -279,7 +279,8 @@ fn resend(ctl: &Context, runs: &[Run<'_>]) -> Result<()> {
     ctl.changed(&answer, &format!("sent {}", counted(sent, "letter")))?;
     match error {
         Some(error) => Err(Exit::Failed.because(format!(
-            "{} failed again, and all that were not sent stay: {error}",
+            "{} failed again, and all that were not sent stay: {error}\n\
+             except for a sink, a failed letter holds up the later ones of its topic or client; delete it with --id ID --delete",
             counted(failed, "letter")
         ))),
         None => Ok(()),
