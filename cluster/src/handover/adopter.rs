@@ -707,7 +707,10 @@ impl Adopter {
             Ok(store) => *lock(&self.store) = Some(store),
             Err(error) => {
                 reached("an adoption is interrupted");
-                log::warn!(node = self.name.as_str(), error:% = error; "closed the store of a dead node after an error; retrying unless that node returns");
+                // a call also fails when the node has taken its store back
+                if self.goes_on() {
+                    log::warn!(node = self.name.as_str(), error:% = error; "closed the store of a dead node after an error; retrying unless that node returns");
+                }
             }
         }
     }
