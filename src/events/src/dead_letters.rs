@@ -183,29 +183,15 @@ impl DeadLetters {
         if self.old.is_none() {
             return;
         }
-        let ((running, ended), (halt, halted)) =
-            (mpsc::channel::<()>(), tokio::sync::oneshot::channel::<()>());
-        corqtt_port::threads::at_halt(move || {
-            let _ = halt.send(());
-        });
-        let this = self.clone();
-        let migration = async move {
+        let (this, (running, ended)) = (self.clone(), mpsc::channel::<()>());
+        let migration = async move || {
             if let Some(old) = &this.old {
-                tokio::select! {
-                    () = old.move_into(&this.lists, from_old) => {}
-                    Ok(()) = halted => {}
-                }
+                old.move_into(&this.lists, from_old).await;
             }
             this.is_migrated.send_replace(true);
             drop(running);
         };
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build();
-        let spawn = |runtime: tokio::runtime::Runtime| {
-            corqtt_port::threads::spawn("migration", move || runtime.block_on(migration))
-        };
-        if let Err(error) = runtime.and_then(spawn) {
+        if let Err(error) = crate::thread::spawn("migration", migration) {
             log::error!(error:% = error; "the dead letters of an earlier release stay in their file until the next start");
             self.is_migrated.send_replace(true);
         }

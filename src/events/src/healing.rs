@@ -6,7 +6,6 @@
 //! The node that has the list does that, whichever node runs the receiver's output.
 
 use std::collections::HashSet;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,23 +32,8 @@ const PERIOD: Duration = Duration::from_millis(200);
 /// The letters of one commit. A crash offers them again, so a sink and a bridge remember the ids of at least twice as many.
 const PAGE: u64 = 64;
 
-pub(crate) fn start(letters: Arc<DeadLetters>) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let (halt, halted) = tokio::sync::oneshot::channel();
-    corqtt_port::threads::at_halt(move || _ = halt.send(()));
-    let run = async move {
-        tokio::select! {
-            () = heal_all(letters) => {}
-            Ok(()) = halted => {}
-        }
-    };
-    corqtt_port::threads::spawn("dead-letters", move || runtime.block_on(run)).map(drop)
-}
-
 /// Never returns. Each source has a task of its own, so that a slow receiver holds up no other.
-async fn heal_all(letters: Arc<DeadLetters>) {
+pub(crate) async fn heal_all(letters: Arc<DeadLetters>) {
     let (grown, mut tasks, mut healing) = (Arc::new(Notify::new()), JoinSet::new(), HashSet::new());
     let notify = grown.clone();
     letters.on_growth(move || notify.notify_one());

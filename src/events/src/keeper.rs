@@ -4,7 +4,6 @@
 //! The thread waits for no disk and no receiver. It has at most one update of the ledger under way.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -36,21 +35,7 @@ const ORPHANS_PER_TICK: usize = 8192;
 const UNPUBLISHED_PART_MAX: f64 = 0.25;
 const INPUTS_PER_PASS: usize = 256;
 
-pub(super) fn start(
-    intake: Arc<Intake>,
-    spools: Arc<Spools>,
-    inputs: UnboundedReceiver<Input>,
-) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()?;
-    let to_stop = intake.clone();
-    corqtt_port::threads::at_halt(move || to_stop.send(Input::Stop(mpsc::channel().0)));
-    let run = move || runtime.block_on(Keeper::new(intake, spools).run(inputs));
-    corqtt_port::threads::spawn("events", run).map(drop)
-}
-
-struct Keeper {
+pub(super) struct Keeper {
     intake: Arc<Intake>,
     spools: Arc<Spools>,
     /// Those that get `client.disconnected`.
@@ -74,7 +59,7 @@ struct Keeper {
 }
 
 impl Keeper {
-    fn new(intake: Arc<Intake>, spools: Arc<Spools>) -> Self {
+    pub(super) fn new(intake: Arc<Intake>, spools: Arc<Spools>) -> Self {
         Self {
             intake,
             spools,
@@ -94,7 +79,7 @@ impl Keeper {
         }
     }
 
-    async fn run(mut self, mut inbox: UnboundedReceiver<Input>) {
+    pub(super) async fn run(mut self, mut inbox: UnboundedReceiver<Input>) {
         let mut inputs = Vec::new();
         loop {
             let wake_at = self.advance(Instant::now());

@@ -33,6 +33,7 @@ mod outlets;
 mod shutdown;
 mod spools;
 mod status;
+mod thread;
 mod throttle;
 mod topics;
 mod webhook;
@@ -254,7 +255,8 @@ impl Events {
         );
         move || {
             dead_letters.clone().migrate();
-            if let Err(error) = healing::start(dead_letters) {
+            let heal = async move || healing::heal_all(dead_letters).await;
+            if let Err(error) = thread::spawn("dead-letters", heal) {
                 log::error!(error:% = error; "refused messages are sent again only by command until the next start");
             }
             intake.send(Input::Open(shard_of));
@@ -286,7 +288,8 @@ impl Events {
             )?);
         }
         if let Some(inputs) = self.inputs.take() {
-            keeper::start(self.intake.clone(), self.spools.clone(), inputs)
+            let keeper = keeper::Keeper::new(self.intake.clone(), self.spools.clone());
+            thread::spawn("events", async move || keeper.run(inputs).await)
                 .context("no thread for the events")?;
         }
         Ok(())
