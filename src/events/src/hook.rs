@@ -6,9 +6,8 @@ use std::sync::Arc;
 use corqtt_port::bridge::Event;
 use corqtt_shards::outputs::Output;
 use futures_util::future::LocalBoxFuture;
-use tokio::sync::watch;
 
-use crate::delivery::{Driver, Exporter, Loan, Metrics, Options, Orders, Reader};
+use crate::delivery::{Driver, Exporter, Loan, Metrics, Options, Reader};
 use crate::spools::Spools;
 
 const LOAN_BYTES: usize = 64 << 10;
@@ -20,12 +19,12 @@ pub trait EventHook: Send {
 
 pub(super) fn start(
     hook: Box<dyn EventHook>,
-    host: (&Arc<Spools>, &watch::Sender<Orders>),
+    spools: &Arc<Spools>,
     output: Arc<Output>,
 ) -> anyhow::Result<Driver> {
     let exporter = async move |readers: &[Reader]| readers[0].feed(hook).await;
     Driver::start(
-        host,
+        spools,
         Options::new("hook-events"),
         Metrics::new(output, true),
         exporter,

@@ -50,11 +50,10 @@ use corqtt_settings::{EventName, Settings, StorageWay};
 use corqtt_shards::outputs::{Exporters, Outlet, Output, OutputKind, Terms};
 use corqtt_shards::{Probe, QueueFull};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::watch;
 
 pub use config::Config;
 use dead_letters::DeadLetters;
-use delivery::{Driver, Metrics, Orders};
+use delivery::{Driver, Metrics};
 pub use hook::EventHook;
 pub use intake::ShardOf;
 use intake::{Input, Intake};
@@ -83,8 +82,6 @@ pub struct Events {
     topics: Option<Driver>,
     hook: Option<Driver>,
     webhooks: BTreeMap<String, (Arc<Webhook>, Driver)>,
-    /// After the drivers, which end first.
-    orders: Arc<watch::Sender<Orders>>,
 }
 
 impl std::fmt::Debug for Events {
@@ -128,7 +125,6 @@ impl Events {
             topics: None,
             hook: None,
             webhooks: BTreeMap::new(),
-            orders: Arc::default(),
         })
     }
 
@@ -138,7 +134,7 @@ impl Events {
     /// When the buffer of an earlier release cannot be used, or the process has no thread left.
     #[cfg(feature = "full")]
     pub fn add_kafka(&mut self, config: kafka::Config) -> anyhow::Result<()> {
-        let kafka = kafka::Kafka::start(config, self.host(), self.dead_letters.clone())?;
+        let kafka = kafka::Kafka::start(config, &self.spools, self.dead_letters.clone())?;
         let _ = self.intake.status.kafka.set(kafka.resender.clone());
         self.kafka = Some(kafka);
         Ok(())
@@ -150,7 +146,7 @@ impl Events {
     /// When the process has no thread left.
     pub fn add_hook(&mut self, hook: Box<dyn EventHook>) -> anyhow::Result<Arc<Output>> {
         let output = self.spools.outputs().get(HOOK);
-        self.hook = Some(hook::start(hook, self.host(), output.clone())?);
+        self.hook = Some(hook::start(hook, &self.spools, output.clone())?);
         if self.ledger_directory.is_some() && !self.has_store {
             self.intake.send(Input::Ledger(Ledger::Nowhere));
         }
@@ -202,7 +198,7 @@ impl Events {
             if !self.webhooks.contains_key(name) {
                 added.insert(
                     name.clone(),
-                    Webhook::start(self.host(), endpoint.clone(), self.dead_letters.clone())?,
+                    Webhook::start(&self.spools, endpoint.clone(), self.dead_letters.clone())?,
                 );
             }
         }
@@ -248,11 +244,8 @@ impl Events {
 
     /// Returns what to call once clients may connect. An event that was published earlier could miss a subscriber.
     pub fn opener(&self, shard_of: ShardOf) -> impl FnOnce() + Send + use<> {
-        let (intake, orders, dead_letters) = (
-            self.intake.clone(),
-            self.orders.clone(),
-            self.dead_letters.clone(),
-        );
+        let (intake, spools) = (self.intake.clone(), self.spools.clone());
+        let dead_letters = self.dead_letters.clone();
         move || {
             dead_letters.clone().migrate();
             let heal = async move || healing::heal_all(dead_letters).await;
@@ -260,7 +253,7 @@ impl Events {
                 log::error!(error:% = error; "refused messages are sent again only by command until the next start");
             }
             intake.send(Input::Open(shard_of));
-            orders.send_modify(|orders| orders.is_open = true);
+            spools.orders.send_modify(|orders| orders.is_open = true);
         }
     }
 
@@ -268,10 +261,6 @@ impl Events {
     #[cfg(feature = "full")]
     pub fn join(&self, cluster: Proposer) {
         self.intake.send(Input::Ledger(Ledger::of_cluster(cluster)));
-    }
-
-    fn host(&self) -> (&Arc<Spools>, &watch::Sender<Orders>) {
-        (&self.spools, &self.orders)
     }
 
     fn start_presence(&mut self, needs_ledger: bool, has_topics: bool) -> anyhow::Result<()> {
@@ -283,7 +272,7 @@ impl Events {
         }
         if has_topics && self.topics.is_none() {
             self.topics = Some(topics::start(
-                self.host(),
+                &self.spools,
                 self.intake.status.topics.clone(),
             )?);
         }

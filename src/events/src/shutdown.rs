@@ -33,14 +33,16 @@ impl Events {
     /// Before spools are handed over, since their new holder would send a loan again. The exporters stay paused until
     /// [`Self::flush`], or a client's last events would overtake those that have moved.
     pub fn pause(&self, deadline: Instant) {
-        if self.orders.borrow().is_paused {
+        if self.spools.orders.borrow().is_paused {
             return;
         }
         let left = deadline.saturating_duration_since(Instant::now());
         wait(DELIVERY_MAX.min(left / 8), || {
             !self.drivers().any(Driver::is_delivering)
         });
-        self.orders.send_modify(|orders| orders.is_paused = true);
+        self.spools
+            .orders
+            .send_modify(|orders| orders.is_paused = true);
         wait(LOAN_MAX.min(left / 4), || {
             !self.drivers().any(Driver::has_loan)
         });
@@ -50,7 +52,8 @@ impl Events {
     /// the ledger catch up.
     pub fn flush(&self, deadline: Instant) {
         let began = Instant::now();
-        self.orders
+        self.spools
+            .orders
             .send_modify(|orders| (orders.is_paused, orders.is_stopping) = (false, true));
         let is_done = |driver: &Driver| {
             let output = driver.metrics().output();
@@ -60,7 +63,7 @@ impl Events {
             };
             driver.is_flushed() || may_stay && began.elapsed() >= LAST_REQUESTS_MAX
         };
-        if self.orders.borrow().is_open {
+        if self.spools.orders.borrow().is_open {
             wait(deadline.saturating_duration_since(began) * 2 / 3, || {
                 self.drivers().all(is_done)
             });

@@ -8,6 +8,7 @@ use corqtt_codec::{Message, PacketId};
 use corqtt_port::mailbox::Sender;
 use corqtt_shards::outputs::{Lane, Output, Outputs, Spool};
 use corqtt_shards::{Outcome, Probe, ReplyTo, SpoolRequest};
+use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The pause while a spool is moving, or its shard has not read it from the store yet.
@@ -29,16 +30,30 @@ pub struct InFlight {
     pub packet_ids: Vec<Option<PacketId>>,
 }
 
+/// What the main thread tells the readers of the spools.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Orders {
+    /// Clients may connect, so the shards have restored their spools, and no other node has those.
+    pub(crate) is_open: bool,
+    /// The spools are being handed over.
+    pub(crate) is_paused: bool,
+    pub(crate) is_stopping: bool,
+}
+
 #[derive(Debug)]
 pub struct Spools {
     probes: Vec<Sender<Probe>>,
     outputs: Arc<Outputs>,
+    pub(crate) orders: watch::Sender<Orders>,
 }
 
 impl Spools {
     pub fn new(node: &str, probes: Vec<Sender<Probe>>) -> Arc<Self> {
-        let outputs = Arc::new(Outputs::new(node));
-        Arc::new(Self { probes, outputs })
+        Arc::new(Self {
+            probes,
+            outputs: Arc::new(Outputs::new(node)),
+            orders: watch::Sender::default(),
+        })
     }
 
     pub const fn outputs(&self) -> &Arc<Outputs> {

@@ -14,11 +14,10 @@ use corqtt_port::bridge::{Event, Kind};
 use corqtt_port::inspect::Refusal;
 use corqtt_shards::{Outcome, Probe};
 use futures_util::future::join_all;
-use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::json::{self, Medium};
-use crate::delivery::{Driver, Exporter, Loan, Metrics, Options, Orders, Reader};
+use crate::delivery::{Driver, Exporter, Loan, Metrics, Options, Reader};
 use crate::spools::Spools;
 
 const LOAN_BYTES: usize = 256 << 10;
@@ -31,17 +30,14 @@ const RECOVERY: Duration = Duration::from_secs(10);
 /// The pause after such a refusal, since other subscribers get the events each time.
 const RECOVERY_RETRY: Duration = Duration::from_secs(1);
 
-pub(super) fn start(
-    host: (&Arc<Spools>, &watch::Sender<Orders>),
-    metrics: Arc<Metrics>,
-) -> anyhow::Result<Driver> {
+pub(super) fn start(spools: &Arc<Spools>, metrics: Arc<Metrics>) -> anyhow::Result<Driver> {
     let topics = Topics {
-        spools: host.0.clone(),
+        spools: spools.clone(),
         metrics: metrics.clone(),
         cut_off_at: Cell::default(),
     };
     let exporter = async move |readers: &[Reader]| readers[0].feed(topics).await;
-    Driver::start(host, Options::new("topics-publish"), metrics, exporter)
+    Driver::start(spools, Options::new("topics-publish"), metrics, exporter)
 }
 
 struct Topics {

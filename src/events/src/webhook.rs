@@ -16,11 +16,10 @@ use corqtt_platform::delivery::{NotAccepted, OTHER_TENANT};
 use corqtt_port::kernel::{wall_ms, wall_ns};
 use corqtt_port::locks::lock;
 use serde_json::json;
-use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::dead_letters::DeadLetters;
-use crate::delivery::{BufferFile, Driver, Health, Metrics, Options, Orders, Reader, Sender};
+use crate::delivery::{BufferFile, Driver, Health, Metrics, Options, Reader, Sender};
 use crate::lists::Lists;
 use crate::spools::Spools;
 pub use endpoint::Endpoint;
@@ -42,13 +41,13 @@ pub struct Webhook {
 
 impl Webhook {
     pub(super) fn start(
-        host: (&Arc<Spools>, &watch::Sender<Orders>),
+        spools: &Arc<Spools>,
         endpoint: Arc<Endpoint>,
         dead_letters: Arc<DeadLetters>,
     ) -> anyhow::Result<(Arc<Self>, Driver)> {
-        let (settings, outputs) = (endpoint.settings(), host.0.outputs());
+        let (settings, outputs) = (endpoint.settings(), spools.outputs());
         let metrics = Metrics::new(outputs.get(&settings.output().0), true);
-        let lists = Arc::new(Lists::new(host.0.clone(), metrics.output().clone()));
+        let lists = Arc::new(Lists::new(spools.clone(), metrics.output().clone()));
         let options = Options {
             old: BufferFile::open(
                 &settings.directory.join("webhook.redb"),
@@ -81,7 +80,7 @@ impl Webhook {
                 () = webhook.waiting.retry(for_lists) => {}
             }
         };
-        Ok((webhook, Driver::start(host, options, metrics, exporter)?))
+        Ok((webhook, Driver::start(spools, options, metrics, exporter)?))
     }
 
     pub fn node(&self) -> &str {

@@ -68,16 +68,6 @@ impl Options {
     }
 }
 
-/// What the main thread tells the readers.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Orders {
-    /// Clients may connect, so the shards have restored their spools, and no other node has those.
-    pub(crate) is_open: bool,
-    /// The spools are being handed over.
-    pub(crate) is_paused: bool,
-    pub(crate) is_stopping: bool,
-}
-
 /// The running exporters of one output. Dropping it ends them, and what they were sending stays in the spools.
 #[derive(Debug)]
 pub(crate) struct Driver {
@@ -92,7 +82,7 @@ impl Driver {
     /// # Errors
     /// When the process has no thread left.
     pub(crate) fn start(
-        (spools, orders): (&Arc<Spools>, &watch::Sender<Orders>),
+        spools: &Arc<Spools>,
         options: Options,
         metrics: Arc<Metrics>,
         exporters: impl AsyncFnOnce(&[Reader]) + Send + 'static,
@@ -106,13 +96,7 @@ impl Driver {
             .chain(own);
         let reader = |(position, lanes)| {
             let queue = Queue::new(spools.clone(), metrics.clone(), options.old.clone());
-            Reader::new(
-                position,
-                lanes,
-                queue,
-                (orders.subscribe(), growth.clone()),
-                metrics.clone(),
-            )
+            Reader::new(position, lanes, queue, growth.clone())
         };
         let readers = Vec::from_iter(lanes.enumerate().map(reader));
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -59,8 +59,8 @@ struct Cursor {
 
 #[derive(Debug)]
 pub(super) struct Queue {
-    spools: Arc<Spools>,
-    metrics: Arc<Metrics>,
+    pub(super) spools: Arc<Spools>,
+    pub(super) metrics: Arc<Metrics>,
     cursors: BTreeMap<Arc<str>, Cursor>,
     /// While it has chunks of these lanes that are not read yet.
     file: Option<Arc<BufferFile>>,

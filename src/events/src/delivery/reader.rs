@@ -7,13 +7,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-use super::Orders;
 use super::feed::{Exporter, Lender, feed};
 use super::lanes::Lanes;
 use super::loan::Loan;
 use super::metrics::Metrics;
 use super::queue::Queue;
-use crate::spools::RETRY;
+use crate::spools::{Orders, RETRY};
 
 /// An exporter's end of its lane.
 #[derive(Debug)]
@@ -34,17 +33,16 @@ impl Reader {
         position: usize,
         lanes: Lanes,
         queue: Queue,
-        (orders, growth): (watch::Receiver<Orders>, watch::Receiver<()>),
-        metrics: Arc<Metrics>,
+        growth: watch::Receiver<()>,
     ) -> Self {
         Self {
             position,
             lanes,
+            orders: queue.spools.orders.subscribe(),
+            metrics: queue.metrics.clone(),
             queue: queue.into(),
-            orders,
             growth_since_loan: growth.clone().into(),
             growth,
-            metrics,
         }
     }
 
@@ -97,10 +95,8 @@ impl Reader {
     }
 
     async fn await_orders(&self, are_met: impl FnMut(&Orders) -> bool) {
-        if self.orders.clone().wait_for(are_met).await.is_err() {
-            // the driver is about to end
-            std::future::pending::<()>().await;
-        }
+        // the queue keeps the sender alive
+        let _ = self.orders.clone().wait_for(are_met).await;
     }
 }
 

@@ -18,10 +18,10 @@ mod routes;
 use std::sync::Arc;
 
 use corqtt_shards::outputs::{Outlet, OutputKind};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::dead_letters::DeadLetters;
-use crate::delivery::{self, BufferFile, Driver, Options, Orders, Reader};
+use crate::delivery::{self, BufferFile, Driver, Options, Reader};
 use crate::spools::Spools;
 pub use config::Config;
 pub use letters::Resender;
@@ -44,11 +44,11 @@ impl Kafka {
     /// When the buffer of an earlier release cannot be used, or the process has no thread left.
     pub(crate) fn start(
         config: Config,
-        host: (&Arc<Spools>, &watch::Sender<Orders>),
+        spools: &Arc<Spools>,
         dead_letters: Arc<DeadLetters>,
     ) -> anyhow::Result<Self> {
         let (config, outputs, name) =
-            (Arc::new(config), host.0.outputs(), OutputKind::Kafka.name());
+            (Arc::new(config), spools.outputs(), OutputKind::Kafka.name());
         outputs.configure(
             &[OutputKind::Kafka],
             [(name.to_owned(), config.terms.clone())],
@@ -73,7 +73,7 @@ impl Kafka {
             producer::run(&config, &own.health, &dead_letters, readers, resends).await;
         };
         Ok(Self {
-            driver: Driver::start(host, options, queue, producers)?,
+            driver: Driver::start(spools, options, queue, producers)?,
             metrics,
             resender: Resender(resend_to),
             outlet,
