@@ -1,34 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The exporter that passes connects, disconnects and subscriptions to a program's `on_event` hook.
 
-use std::sync::Arc;
-
 use corqtt_port::bridge::Event;
-use corqtt_shards::outputs::Output;
 use futures_util::future::LocalBoxFuture;
 
-use crate::delivery::{Driver, Exporter, Loan, Metrics, Options, Reader};
-use crate::spools::Spools;
+use crate::delivery::{Exporter, Loan};
 
 const LOAN_BYTES: usize = 64 << 10;
 
 /// The instance of a program's hooks that gets the events. Its futures do not panic.
 pub trait EventHook: Send {
     fn on_event<'a>(&'a mut self, event: &'a Event<'a>) -> LocalBoxFuture<'a, ()>;
-}
-
-pub(super) fn start(
-    hook: Box<dyn EventHook>,
-    spools: &Arc<Spools>,
-    output: Arc<Output>,
-) -> anyhow::Result<Driver> {
-    let exporter = async move |readers: &[Reader]| readers[0].feed(hook).await;
-    Driver::start(
-        spools,
-        Options::new("hook-events"),
-        Metrics::new(output, true),
-        exporter,
-    )
 }
 
 impl Exporter<Loan> for Box<dyn EventHook> {

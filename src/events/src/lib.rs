@@ -146,7 +146,8 @@ impl Events {
     /// When the process has no thread left.
     pub fn add_hook(&mut self, hook: Box<dyn EventHook>) -> anyhow::Result<Arc<Output>> {
         let output = self.spools.outputs().get(HOOK);
-        self.hook = Some(hook::start(hook, &self.spools, output.clone())?);
+        let metrics = Metrics::new(output.clone(), true);
+        self.hook = Some(Driver::feed(&self.spools, "hook-events", metrics, hook)?);
         if self.ledger_directory.is_some() && !self.has_store {
             self.intake.send(Input::Ledger(Ledger::Nowhere));
         }

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::json::{self, Medium};
-use crate::delivery::{Driver, Exporter, Loan, Metrics, Options, Reader};
+use crate::delivery::{Driver, Exporter, Loan, Metrics};
 use crate::spools::Spools;
 
 const LOAN_BYTES: usize = 256 << 10;
@@ -36,8 +36,7 @@ pub(super) fn start(spools: &Arc<Spools>, metrics: Arc<Metrics>) -> anyhow::Resu
         metrics: metrics.clone(),
         cut_off_at: Cell::default(),
     };
-    let exporter = async move |readers: &[Reader]| readers[0].feed(topics).await;
-    Driver::start(spools, Options::new("topics-publish"), metrics, exporter)
+    Driver::feed(spools, "topics-publish", metrics, topics)
 }
 
 struct Topics {

@@ -55,7 +55,7 @@ impl Webhook {
                 &metrics,
             )?,
             lists: Some(lists.clone()),
-            ..Options::new("webhook-http")
+            lanes: Vec::new(),
         };
         let webhook = Arc::new(Self {
             node: outputs.node().into(),
@@ -80,7 +80,8 @@ impl Webhook {
                 () = webhook.waiting.retry(for_lists) => {}
             }
         };
-        Ok((webhook, Driver::start(spools, options, metrics, exporter)?))
+        let driver = Driver::start(spools, "webhook-http", options, metrics, exporter)?;
+        Ok((webhook, driver))
     }
 
     pub fn node(&self) -> &str {

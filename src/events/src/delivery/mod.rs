@@ -46,26 +46,14 @@ use crate::spools::Spools;
 const END_MAX: Duration = Duration::from_secs(5);
 
 /// What differs between outputs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Options {
-    pub(crate) thread: &'static str,
     /// The lanes beside the default one that have a reader of their own.
     pub(crate) lanes: Vec<String>,
     /// What a release before 0.7.0 has left.
     pub(crate) old: Option<Arc<BufferFile>>,
     /// The output's lists, from which it also drops when it is full.
     pub(crate) lists: Option<Arc<Lists>>,
-}
-
-impl Options {
-    pub(crate) const fn new(thread: &'static str) -> Self {
-        Self {
-            thread,
-            lanes: Vec::new(),
-            old: None,
-            lists: None,
-        }
-    }
 }
 
 /// The running exporters of one output. Dropping it ends them, and what they were sending stays in the spools.
@@ -77,12 +65,27 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
+    /// Runs one exporter, for an output that has only the default lane.
+    ///
+    /// # Errors
+    /// When the process has no thread left.
+    pub(crate) fn feed(
+        spools: &Arc<Spools>,
+        thread: &'static str,
+        metrics: Arc<Metrics>,
+        exporter: impl Exporter<Loan> + Send + 'static,
+    ) -> anyhow::Result<Self> {
+        let feed = async move |readers: &[Reader]| readers[0].feed(exporter).await;
+        Self::start(spools, thread, Options::default(), metrics, feed)
+    }
+
     /// `exporters` gets a reader for the default lane and one for each of `options.lanes`, and runs on a Tokio runtime.
     ///
     /// # Errors
     /// When the process has no thread left.
     pub(crate) fn start(
         spools: &Arc<Spools>,
+        thread: &'static str,
         options: Options,
         metrics: Arc<Metrics>,
         exporters: impl AsyncFnOnce(&[Reader]) + Send + 'static,
@@ -115,7 +118,7 @@ impl Driver {
             });
             drop((readers, options.old, running));
         };
-        corqtt_port::threads::spawn(options.thread, run).with_context(no_thread)?;
+        corqtt_port::threads::spawn(thread, run).with_context(no_thread)?;
         Ok(Self {
             metrics,
             alive: Some(alive),

@@ -61,7 +61,7 @@ impl Kafka {
         let options = Options {
             lanes: config.routes.other_topics.clone(),
             old: BufferFile::open(&config.directory.join("bridge.redb"), &config.node, &queue)?,
-            ..Options::new("kafka-producer")
+            lists: None,
         };
         let outlet = KafkaOutlet {
             metrics: metrics.clone(),
@@ -73,7 +73,7 @@ impl Kafka {
             producer::run(&config, &own.health, &dead_letters, readers, resends).await;
         };
         Ok(Self {
-            driver: Driver::start(spools, options, queue, producers)?,
+            driver: Driver::start(spools, "kafka-producer", options, queue, producers)?,
             metrics,
             resender: Resender(resend_to),
             outlet,
