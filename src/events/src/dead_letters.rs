@@ -604,13 +604,12 @@ impl DeadLetters {
     /// A crash between the two steps leaves a letter in both lists.
     async fn move_refused(&self, lists: &[Arc<str>], refused: &[Value]) -> anyhow::Result<()> {
         for list in lists {
-            let own = Vec::from_iter(refused.iter().filter(|value| value.list == *list));
             // an operator may have deleted some meanwhile
-            let present = self.lists.present(list, &own).await?;
+            let present = self.lists.present(list, refused).await?;
             let List { source, owner, .. } = List::of(list);
             let copied = self.lists.copy(&present, &list_of(source, owner)).await;
             copied.map_err(|_| anyhow!(STORE_FULL))?;
-            self.lists.remove_each(list, refused).await?;
+            self.lists.remove_each(list, &present).await?;
         }
         Ok(())
     }

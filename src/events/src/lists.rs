@@ -28,7 +28,6 @@ const STEP: Size = Size {
 #[derive(Debug)]
 pub(crate) struct Value {
     pub(crate) id: u64,
-    pub(crate) list: Arc<str>,
     message: Arc<Message>,
     spool: Arc<Spool>,
 }
@@ -36,11 +35,6 @@ pub(crate) struct Value {
 impl Value {
     pub(crate) fn bytes(&self) -> &bytes::Bytes {
         &self.message.payload
-    }
-
-    /// Spools that have come from several nodes may have one id twice.
-    pub(crate) fn is(&self, other: &Self) -> bool {
-        self.id == other.id && self.spool.id == other.spool.id
     }
 }
 
@@ -128,7 +122,7 @@ impl Lists {
     }
 
     /// Appends values of another list, which ascend. They keep their ids unless the list has later ones.
-    pub(crate) async fn copy(&self, values: &[&Value], list: &str) -> Result<(), NotStored> {
+    pub(crate) async fn copy(&self, values: &[Value], list: &str) -> Result<(), NotStored> {
         let first_id = values.first().map(|first| first.id);
         if self.last_id(list) < first_id {
             let numbered = values
@@ -167,13 +161,10 @@ impl Lists {
         ids: RangeInclusive<u64>,
         most: Size,
     ) -> anyhow::Result<Vec<Value>> {
-        let mut spools = Vec::new();
-        for list in lists {
-            spools.extend(self.spools_of(list).into_iter().map(|spool| (list, spool)));
-        }
-        spools.sort_by_key(|(_, spool)| spool.first_seq);
+        let mut spools = Vec::from_iter(lists.iter().flat_map(|list| self.spools_of(list)));
+        spools.sort_by_key(|spool| spool.first_seq);
         let (mut values, mut last_id) = (Vec::new(), *ids.end());
-        for (list, spool) in spools {
+        for spool in spools {
             let (spool, mut from) = (Arc::new(spool), *ids.start());
             while from.max(spool.first_seq) <= last_id.min(spool.last_seq) {
                 let read = self.spools.read(&spool, from, true).await;
@@ -182,7 +173,6 @@ impl Lists {
                 for (id, message) in messages.into_iter().filter(|(id, _)| *id <= last_id) {
                     values.push(Value {
                         id,
-                        list: list.clone(),
                         message,
                         spool: spool.clone(),
                     });
@@ -222,47 +212,35 @@ impl Lists {
         Ok(removed)
     }
 
-    /// Removes those of a list's `done` values, which ascend, that are still there. Others may have come between them with a
-    /// spool of another node.
+    /// Removes those of a list's `done` values, which ascend, that are still there.
     pub(crate) async fn remove_each(&self, list: &Arc<str>, done: &[Value]) -> anyhow::Result<()> {
-        let (Some(first), Some(last)) = (done.first(), done.last()) else {
-            return Ok(());
-        };
-        let (_removing, mut from) = (self.removing.lock().await, first.id);
-        loop {
-            let mut values = self
-                .read(std::slice::from_ref(list), from..=last.id, STEP)
-                .await?;
-            let Some(end) = values.last() else {
-                return Ok(());
-            };
-            from = end.id + 1;
-            values.retain(|value| {
-                let later = &done[done.partition_point(|done| done.id < value.id)..];
-                let mut same = later.iter().take_while(|done| done.id == value.id);
-                same.any(|done| done.is(value))
-            });
-            self.remove_present(values).await;
-        }
+        let _removing = self.removing.lock().await;
+        self.remove_present(self.present(list, done).await?).await;
+        Ok(())
     }
 
-    /// Those of a list's `values`, which ascend, that are still there.
-    pub(crate) async fn present<'a>(
+    /// Those of `values`, which ascend, that are in the list. Others may have come between them with a spool of another node.
+    pub(crate) async fn present(
         &self,
         list: &Arc<str>,
-        values: &[&'a Value],
-    ) -> anyhow::Result<Vec<&'a Value>> {
+        values: &[Value],
+    ) -> anyhow::Result<Vec<Value>> {
         let (Some(first), Some(last)) = (values.first(), values.last()) else {
             return Ok(Vec::new());
         };
-        let all = Size {
-            count: u64::MAX,
-            bytes: u64::MAX,
-        };
-        let lists = std::slice::from_ref(list);
-        let found = self.read(lists, first.id..=last.id, all).await?;
-        let is_found = |value: &&Value| found.iter().any(|each| each.is(value));
-        Ok(values.iter().copied().filter(is_found).collect())
+        let (lists, mut from, mut found) = (std::slice::from_ref(list), first.id, Vec::new());
+        while let page = self.read(lists, from..=last.id, STEP).await?
+            && let Some(end) = page.last()
+        {
+            from = end.id + 1;
+            found.extend(page.into_iter().filter(|value| {
+                let later = &values[values.partition_point(|known| known.id < value.id)..];
+                let mut same = later.iter().take_while(|known| known.id == value.id);
+                // spools that have come from several nodes may have one id twice
+                same.any(|known| known.spool.id == value.spool.id)
+            }));
+        }
+        Ok(found)
     }
 
     /// `removing` must have been held since the values were read.
