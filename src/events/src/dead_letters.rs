@@ -25,10 +25,10 @@ use corqtt_shards::tenants::{TenantState, Tenants};
 use futures_util::future::BoxFuture;
 use tokio::sync::{RwLock, watch};
 
-use crate::lists::{ALL, Lists, Value};
+use crate::lists::{ALL, Lists};
 use crate::migration::ListsFile;
 pub use crate::spools::InFlight;
-use crate::spools::Spools;
+use crate::spools::{Spools, Value};
 use crate::throttle::Throttle;
 
 const STORE_FULL: &str = "the store takes nothing now";

@@ -10,13 +10,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::Context;
-use corqtt_codec::Message;
 use corqtt_port::kernel::wall_ns;
 use corqtt_shards::outputs::{Lane, Layout, Output, Size, Spool, list_message};
 use futures_util::future::try_join_all;
 use tokio::sync::Mutex;
 
-use crate::spools::{InFlight, NotStored, Spools};
+use crate::spools::{InFlight, NotStored, Spools, Value};
 
 pub(crate) const ALL: RangeInclusive<u64> = 0..=u64::MAX;
 /// One step of a removal reads this much.
@@ -24,19 +23,6 @@ const STEP: Size = Size {
     count: 4096,
     bytes: 4 << 20,
 };
-
-#[derive(Debug)]
-pub(crate) struct Value {
-    pub(crate) id: u64,
-    message: Arc<Message>,
-    spool: Arc<Spool>,
-}
-
-impl Value {
-    pub(crate) fn bytes(&self) -> &bytes::Bytes {
-        &self.message.payload
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct Lists {
@@ -168,15 +154,8 @@ impl Lists {
             let (spool, mut from) = (Arc::new(spool), *ids.start());
             while from.max(spool.first_seq) <= last_id.min(spool.last_seq) {
                 let read = self.spools.read(&spool, from, true).await;
-                let (messages, next) =
-                    read.context("they are moving to another node; try again")?;
-                for (id, message) in messages.into_iter().filter(|(id, _)| *id <= last_id) {
-                    values.push(Value {
-                        id,
-                        message,
-                        spool: spool.clone(),
-                    });
-                }
+                let (page, next) = read.context("they are moving to another node; try again")?;
+                values.extend(page.into_iter().filter(|value| value.id <= last_id));
                 last_id = keep_first(&mut values, most).unwrap_or(last_id);
                 from = next;
             }
@@ -207,7 +186,7 @@ impl Lists {
                 is_due
             });
             removed.extend(values.iter().map(|value| value.id));
-            self.remove_present(values).await;
+            self.spools.remove(values).await;
         }
         Ok(removed)
     }
@@ -215,7 +194,7 @@ impl Lists {
     /// Removes those of a list's `done` values, which ascend, that are still there.
     pub(crate) async fn remove_each(&self, list: &Arc<str>, done: &[Value]) -> anyhow::Result<()> {
         let _removing = self.removing.lock().await;
-        self.remove_present(self.present(list, done).await?).await;
+        self.spools.remove(self.present(list, done).await?).await;
         Ok(())
     }
 
@@ -241,23 +220,6 @@ impl Lists {
             }));
         }
         Ok(found)
-    }
-
-    /// `removing` must have been held since the values were read.
-    async fn remove_present(&self, values: Vec<Value>) {
-        let mut by_spool = BTreeMap::<_, Vec<_>>::new();
-        for Value {
-            id, message, spool, ..
-        } in values
-        {
-            by_spool
-                .entry((spool.shard, spool.id.clone()))
-                .or_default()
-                .push((id, message.size()));
-        }
-        for ((shard, id), messages) in by_spool {
-            self.spools.remove(shard, &id, messages).await;
-        }
     }
 
     /// Returns when the removals so far are durable, or false.

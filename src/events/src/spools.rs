@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Asks the shards to read and change their spools.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,14 +9,27 @@ use corqtt_codec::{Message, PacketId};
 use corqtt_port::mailbox::Sender;
 use corqtt_shards::outputs::{Lane, Output, Outputs, Spool};
 use corqtt_shards::{Outcome, Probe, ReplyTo, SpoolRequest};
+use futures_util::future::join_all;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The pause while a spool is moving, or its shard has not read it from the store yet.
 pub(crate) const RETRY: Duration = Duration::from_millis(50);
 
-/// A message of a spool, and its sequence number.
-pub(crate) type Numbered = (u64, Arc<Message>);
+/// A message that was read from a spool.
+#[derive(Debug)]
+pub(crate) struct Value {
+    /// Its sequence number.
+    pub(crate) id: u64,
+    pub(crate) message: Arc<Message>,
+    pub(crate) spool: Arc<Spool>,
+}
+
+impl Value {
+    pub(crate) fn bytes(&self) -> &bytes::Bytes {
+        &self.message.payload
+    }
+}
 
 /// The store has no room, or the shard has ended.
 #[derive(Clone, Copy, Debug)]
@@ -112,10 +126,10 @@ impl Spools {
     /// Without `reads_store`, only what the shard has paged in is read, which waits for no commit.
     pub(crate) async fn read(
         &self,
-        spool: &Spool,
+        spool: &Arc<Spool>,
         from: u64,
         reads_store: bool,
-    ) -> Option<(Vec<Numbered>, u64)> {
+    ) -> Option<(Vec<Value>, u64)> {
         let read = |reply_to| {
             Probe::Spool(SpoolRequest::Read {
                 id: spool.id.clone(),
@@ -125,17 +139,34 @@ impl Spools {
             })
         };
         let page = self.ask(spool.shard, read).await??;
-        let messages =
-            (page.messages.into_iter()).filter_map(|queued| Some((queued.seq, queued.message?)));
-        Some((messages.collect(), page.next.unwrap_or(spool.last_seq + 1)))
+        let values = page.messages.into_iter().filter_map(|queued| {
+            Some(Value {
+                id: queued.seq,
+                message: queued.message?,
+                spool: spool.clone(),
+            })
+        });
+        Some((values.collect(), page.next.unwrap_or(spool.last_seq + 1)))
     }
 
-    /// Returns when the messages, which ascend, are out of their spool, or that is gone.
-    pub(crate) async fn remove(&self, shard: usize, id: &Arc<str>, messages: Vec<(u64, usize)>) {
-        let remove = |to| Probe::Spool(SpoolRequest::Remove(id.clone(), messages.clone(), to));
-        while self.ask(shard, remove).await == Some(false) {
-            tokio::time::sleep(RETRY).await;
+    /// Returns when the values are out of their spools, or those are gone. The values of a spool ascend.
+    pub(crate) async fn remove(&self, values: Vec<Value>) {
+        let mut by_spool = BTreeMap::<_, Vec<_>>::new();
+        for Value { id, message, spool } in &values {
+            let messages = by_spool.entry((spool.shard, &spool.id)).or_default();
+            messages.push((*id, message.size()));
         }
+        let mut removals = Vec::new();
+        for ((shard, id), messages) in by_spool {
+            removals.push(async move {
+                let remove =
+                    |to| Probe::Spool(SpoolRequest::Remove(id.clone(), messages.clone(), to));
+                while self.ask(shard, remove).await == Some(false) {
+                    tokio::time::sleep(RETRY).await;
+                }
+            });
+        }
+        join_all(removals).await;
     }
 
     /// Drops what waits on this node for an output that the settings lack. Returns the count, and whether that was all: a
@@ -154,7 +185,7 @@ impl Spools {
     /// Returns when all shards' changes so far are durable, or false.
     pub(crate) async fn commit(&self) -> bool {
         let commits = (0..self.probes.len()).map(|shard| self.ask(shard, Probe::Commit));
-        let outcomes = futures_util::future::join_all(commits).await;
+        let outcomes = join_all(commits).await;
         outcomes
             .iter()
             .all(|outcome| matches!(outcome, Some(Outcome::Done)))

@@ -15,7 +15,7 @@ use super::lanes::Lanes;
 use super::loan::Loan;
 use super::metrics::Metrics;
 use crate::migration::RowKey;
-use crate::spools::Spools;
+use crate::spools::{Spools, Value};
 
 /// A chunk that has been read.
 #[derive(Debug)]
@@ -28,11 +28,7 @@ struct Read {
 
 #[derive(Debug)]
 enum Place {
-    Spool {
-        shard: usize,
-        id: Arc<str>,
-        seq: u64,
-    },
+    Spool(Value),
     File(RowKey),
 }
 
@@ -51,10 +47,32 @@ impl Read {
 }
 
 /// How far one spool has been read.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Cursor {
+    /// As of the last look at the directory.
+    spool: Arc<Spool>,
     next_seq: u64,
     unlent: VecDeque<Read>,
+}
+
+impl Cursor {
+    fn lacks_chunk(&self) -> bool {
+        self.unlent.is_empty() && self.next_seq <= self.spool.readable_seq
+    }
+
+    /// Reads the next chunks. `None`: the spool cannot be read now.
+    async fn fill(&mut self, spools: &Spools, reads_store: bool) -> Option<()> {
+        while self.lacks_chunk() {
+            let (values, next_seq) = spools.read(&self.spool, self.next_seq, reads_store).await?;
+            for value in values {
+                let message = value.message.clone();
+                self.unlent
+                    .push_back(Read::new(Place::Spool(value), message));
+            }
+            self.next_seq = next_seq;
+        }
+        Some(())
+    }
 }
 
 #[derive(Debug)]
@@ -171,23 +189,26 @@ impl Queue {
         reads_store: bool,
         is_loan: bool,
     ) -> Vec<Read> {
-        let spools = lanes.spools(self.metrics.output());
-        self.cursors
-            .retain(|id, _| spools.iter().any(|spool| spool.id == *id));
-        for spool in &spools {
-            self.cursors.entry(spool.id.clone()).or_default();
+        let mut earlier = std::mem::take(&mut self.cursors);
+        for spool in lanes.spools(self.metrics.output()) {
+            let known = earlier.remove(&spool.id).map(|it| (it.next_seq, it.unlent));
+            let (next_seq, unlent) = known.unwrap_or_default();
+            let cursor = Cursor {
+                spool: spool.into(),
+                next_seq,
+                unlent,
+            };
+            self.cursors.insert(cursor.spool.id.clone(), cursor);
         }
-        // in the order of `cursors`
-        let spools = BTreeMap::from_iter(spools.iter().map(|spool| (&spool.id, spool)));
-        let spools = Vec::from_iter(spools.into_values());
         let (mut taken, mut taken_bytes) = (Vec::new(), 0);
         while taken_bytes < bytes
-            && self.read_spools(&spools, reads_store).await
+            && self.read_spools(reads_store).await
             && (!is_loan || self.read_file(lanes).await)
         {
             // what came after the look at the directory may be later than a chunk of a spool that was not listed yet
-            let listed = self.cursors.values_mut().zip(&spools).filter_map(|(cursor, spool)| {
-                let is_listed = matches!(cursor.unlent.front()?.place, Place::Spool { seq, .. } if seq <= spool.readable_seq);
+            let listed = self.cursors.values_mut().filter_map(|cursor| {
+                let (first, last_seq) = (&cursor.unlent.front()?.place, cursor.spool.readable_seq);
+                let is_listed = matches!(first, Place::Spool(value) if value.id <= last_seq);
                 is_listed.then_some(&mut cursor.unlent)
             });
             let file = Some(&mut self.file_cursor.1).filter(|unlent| is_loan && !unlent.is_empty());
@@ -210,43 +231,9 @@ impl Queue {
     }
 
     /// Gives each cursor the next chunk of its spool, unless it is at the end. False if a spool cannot be read now.
-    async fn read_spools(&mut self, spools: &[&Spool], reads_store: bool) -> bool {
-        let lacks_chunk = |cursor: &Cursor, spool: &Spool| {
-            cursor.unlent.is_empty() && cursor.next_seq <= spool.readable_seq
-        };
-        if !self
-            .cursors
-            .values()
-            .zip(spools)
-            .any(|(cursor, spool)| lacks_chunk(cursor, spool))
-        {
-            return true;
-        }
-        let shards = &self.spools;
-        let reads = self
-            .cursors
-            .values_mut()
-            .zip(spools)
-            .map(async |(cursor, spool)| {
-                while lacks_chunk(cursor, spool) {
-                    let (messages, next_seq) =
-                        shards.read(spool, cursor.next_seq, reads_store).await?;
-                    let (shard, id) = (spool.shard, &spool.id);
-                    let read = |(seq, message)| {
-                        Read::new(
-                            Place::Spool {
-                                shard,
-                                id: id.clone(),
-                                seq,
-                            },
-                            message,
-                        )
-                    };
-                    cursor.unlent.extend(messages.into_iter().map(read));
-                    cursor.next_seq = next_seq;
-                }
-                Some(())
-            });
+    async fn read_spools(&mut self, reads_store: bool) -> bool {
+        let lacking = self.cursors.values_mut().filter(|it| it.lacks_chunk());
+        let reads = lacking.map(|cursor| cursor.fill(&self.spools, reads_store));
         join_all(reads).await.iter().all(Option::is_some)
     }
 
@@ -272,20 +259,14 @@ impl Queue {
     }
 
     async fn remove(&self, chunks: Vec<Read>) {
-        let (mut by_spool, mut rows) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let (mut values, mut rows) = (Vec::new(), Vec::new());
         for read in chunks {
             match read.place {
-                Place::Spool { shard, id, seq } => by_spool
-                    .entry((shard, id))
-                    .or_default()
-                    .push((seq, read.message.size())),
+                Place::Spool(value) => values.push(value),
                 Place::File(key) => rows.push(key),
             }
         }
-        let removals = by_spool
-            .into_iter()
-            .map(async |((shard, id), messages)| self.spools.remove(shard, &id, messages).await);
-        join_all(removals).await;
+        self.spools.remove(values).await;
         if let Some(file) = self.file.as_ref().filter(|_| !rows.is_empty()) {
             file.remove(rows).await;
         }

@@ -23,9 +23,9 @@ use super::endpoint::Failure;
 use super::group::{Group, Item};
 use super::receiver::HttpReceiver;
 use crate::delivery::Pass;
-use crate::lists::{ALL, Lists, Value};
+use crate::lists::{ALL, Lists};
 use crate::migration::ListsFile;
-use crate::spools::RETRY;
+use crate::spools::{RETRY, Value};
 
 const CLIENTS_MAX: usize = 10_000;
 /// How many clients are tried at a time, and how much of each one's events is read at a time.
