@@ -98,8 +98,8 @@ impl Driver {
             .into_iter()
             .chain(own);
         let reader = |(position, lanes)| {
-            let queue = Queue::new(spools.clone(), metrics.clone(), options.old.clone());
-            Reader::new(position, lanes, queue, growth.clone())
+            let queue = Queue::new(spools.clone(), metrics.clone(), lanes, options.old.clone());
+            Reader::new(position, queue, growth.clone())
         };
         let readers = Vec::from_iter(lanes.enumerate().map(reader));
         let runtime = tokio::runtime::Builder::new_current_thread()

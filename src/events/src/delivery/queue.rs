@@ -79,6 +79,7 @@ impl Cursor {
 pub(super) struct Queue {
     pub(super) spools: Arc<Spools>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) lanes: Lanes,
     cursors: BTreeMap<Arc<str>, Cursor>,
     /// While it has chunks of these lanes that are not read yet.
     file: Option<Arc<BufferFile>>,
@@ -95,11 +96,13 @@ impl Queue {
     pub(super) fn new(
         spools: Arc<Spools>,
         metrics: Arc<Metrics>,
+        lanes: Lanes,
         file: Option<Arc<BufferFile>>,
     ) -> Self {
         Self {
             spools,
             metrics,
+            lanes,
             cursors: BTreeMap::new(),
             is_file_read: file.is_none(),
             file,
@@ -111,9 +114,9 @@ impl Queue {
     }
 
     /// Moves what the file has of these lanes into the store, as far as that has room.
-    pub(super) async fn migrate(&self, lanes: &Lanes) {
+    pub(super) async fn migrate(&self) {
         if let Some(file) = &self.file {
-            file.move_into(&self.spools, lanes).await;
+            file.move_into(&self.spools, &self.lanes).await;
         }
     }
 
@@ -122,10 +125,10 @@ impl Queue {
     }
 
     /// Lends about `bytes` of the chunks behind those that are lent. `None`: there are none now.
-    pub(super) async fn lend(&mut self, lanes: &Lanes, bytes: usize) -> Option<Loan> {
+    pub(super) async fn lend(&mut self, bytes: usize) -> Option<Loan> {
         // a shard pages in only what follows a removal
         let reads_store = !self.lent.is_empty();
-        let taken = self.take(lanes, bytes, reads_store, true).await;
+        let taken = self.take(bytes, reads_store, true).await;
         let loan = Loan {
             position: self.end,
             chunks: taken.iter().map(|read| read.message.clone()).collect(),
@@ -144,7 +147,7 @@ impl Queue {
     }
 
     /// Drops about `bytes` of the spools' oldest chunks, and counts the entries that are not lent. False if it found none.
-    pub(super) async fn drop_oldest(&mut self, lanes: &Lanes, bytes: usize) -> bool {
+    pub(super) async fn drop_oldest(&mut self, bytes: usize) -> bool {
         let (mut dropped, mut left) = (Vec::new(), bytes);
         // the file takes none of the output's room, so what is lent from it stays
         let has_file_loan = self
@@ -170,7 +173,7 @@ impl Queue {
             .iter()
             .all(|read| matches!(read.place, Place::File(_)))
         {
-            dropped = self.take(lanes, bytes, false, false).await;
+            dropped = self.take(bytes, false, false).await;
             self.metrics
                 .output()
                 .count_dropped(dropped.iter().map(|read| read.count).sum());
@@ -182,15 +185,9 @@ impl Queue {
 
     /// The next chunks in the order of their stamps. It stops at a spool that cannot be read now, which may have the next.
     /// `bytes` are those of the entries for a loan, and otherwise those of the output's room, without the file's chunks.
-    async fn take(
-        &mut self,
-        lanes: &Lanes,
-        bytes: usize,
-        reads_store: bool,
-        is_loan: bool,
-    ) -> Vec<Read> {
+    async fn take(&mut self, bytes: usize, reads_store: bool, is_loan: bool) -> Vec<Read> {
         let mut earlier = std::mem::take(&mut self.cursors);
-        for spool in lanes.spools(self.metrics.output()) {
+        for spool in self.lanes.spools(self.metrics.output()) {
             let known = earlier.remove(&spool.id).map(|it| (it.next_seq, it.unlent));
             let (next_seq, unlent) = known.unwrap_or_default();
             let cursor = Cursor {
@@ -203,7 +200,7 @@ impl Queue {
         let (mut taken, mut taken_bytes) = (Vec::new(), 0);
         while taken_bytes < bytes
             && self.read_spools(reads_store).await
-            && (!is_loan || self.read_file(lanes).await)
+            && (!is_loan || self.read_file().await)
         {
             // what came after the look at the directory may be later than a chunk of a spool that was not listed yet
             let listed = self.cursors.values_mut().filter_map(|cursor| {
@@ -238,7 +235,7 @@ impl Queue {
     }
 
     /// As [`Self::read_spools`], for the file.
-    async fn read_file(&mut self, lanes: &Lanes) -> bool {
+    async fn read_file(&mut self) -> bool {
         let (last, unlent) = &mut self.file_cursor;
         let Some(file) = self
             .file
@@ -248,7 +245,10 @@ impl Queue {
             return true;
         };
         // a file that fails must not hold up newer events, and keeps the rest for the next start
-        let rows = file.read(lanes, last.clone()).await.unwrap_or_default();
+        let rows = file
+            .read(&self.lanes, last.clone())
+            .await
+            .unwrap_or_default();
         self.is_file_read = rows.is_empty();
         *last = rows.last().map(|(key, _)| key.clone());
         unlent.extend(

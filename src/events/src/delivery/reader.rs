@@ -29,15 +29,10 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(
-        position: usize,
-        lanes: Lanes,
-        queue: Queue,
-        growth: watch::Receiver<()>,
-    ) -> Self {
+    pub(super) fn new(position: usize, queue: Queue, growth: watch::Receiver<()>) -> Self {
         Self {
             position,
-            lanes,
+            lanes: queue.lanes.clone(),
             orders: queue.spools.orders.subscribe(),
             metrics: queue.metrics.clone(),
             queue: queue.into(),
@@ -66,7 +61,7 @@ impl Reader {
     /// Lends the lane's entries to `exporter`. Never returns.
     pub(crate) async fn feed(&self, exporter: impl Exporter<Loan>) {
         self.await_open().await;
-        self.queue.lock().await.migrate(&self.lanes).await;
+        self.queue.lock().await.migrate().await;
         feed(self, exporter).await;
     }
 
@@ -75,7 +70,7 @@ impl Reader {
         if self.orders.borrow().is_paused {
             return None;
         }
-        self.queue.lock().await.lend(&self.lanes, bytes).await
+        self.queue.lock().await.lend(bytes).await
     }
 
     pub(super) fn oldest_ms(&self) -> Option<u64> {
@@ -87,11 +82,7 @@ impl Reader {
     }
 
     pub(super) async fn drop_oldest(&self, bytes: usize) -> bool {
-        self.queue
-            .lock()
-            .await
-            .drop_oldest(&self.lanes, bytes)
-            .await
+        self.queue.lock().await.drop_oldest(bytes).await
     }
 
     async fn await_orders(&self, are_met: impl FnMut(&Orders) -> bool) {
@@ -107,7 +98,7 @@ impl Lender for Reader {
         self.await_unpaused().await;
         self.growth_since_loan.lock().await.mark_unchanged();
         self.metrics.loans.fetch_add(1, Relaxed);
-        let loan = self.queue.lock().await.lend(&self.lanes, bytes).await;
+        let loan = self.queue.lock().await.lend(bytes).await;
         self.metrics.loans.fetch_sub(loan.is_none().into(), Relaxed);
         loan
     }
