@@ -206,7 +206,7 @@ impl Writer {
         });
         let letters = Vec::from_iter(batch.iter().map(Self::describe));
         let (store, source) = (self.store.clone(), self.source.clone());
-        let storing = async move { store.take_over(&source, letters, in_flight).await };
+        let storing = async move { store.set_aside(&source, letters, in_flight).await };
         self.batch = Some((batch, storing.boxed()));
     }
 

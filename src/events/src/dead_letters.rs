@@ -232,20 +232,12 @@ impl DeadLetters {
         self.outputs.letter_rooms()
     }
 
-    /// Returns when the letters are durable. They cost one commit together.
+    /// Returns when the letters are durable. They cost one commit together. The messages `in_flight` leave their session in that
+    /// commit, and their letters must have the same `tenant` and `is_retried`.
     ///
     /// # Errors
     /// Some have no room.
-    pub async fn set_aside(&self, source: &str, letters: Vec<NewLetter>) -> Result<(), NoRoom> {
-        self.take_over(source, letters, None).await
-    }
-
-    /// As [`Self::set_aside`]. The messages `in_flight` leave their session in the commit of their letters, which must then have
-    /// the same `tenant` and `is_retried`.
-    ///
-    /// # Errors
-    /// Some have no room.
-    pub async fn take_over(
+    pub async fn set_aside(
         &self,
         source: &str,
         letters: Vec<NewLetter>,
@@ -267,10 +259,7 @@ impl DeadLetters {
             room.bytes += bytes;
             values.push((self.list_for(source, letter), value));
         }
-        let appended = match in_flight {
-            Some(in_flight) => self.lists.take_over(&values, in_flight).await,
-            None => self.lists.append(&values).await,
-        };
+        let appended = self.lists.append(&values, in_flight.as_ref()).await;
         let is_store_full = appended.is_err();
         self.record_outcome(is_store_full);
         if room.drops() {

@@ -3,7 +3,7 @@
 //!
 //! A value's id is the time of its append (µs since 1970), or else one more than the highest so far.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -71,40 +71,21 @@ impl Lists {
         !self.spools_of(list).is_empty()
     }
 
-    /// Appends each value to its list, and returns when all are durable. After an error some lists may have theirs.
-    pub(crate) async fn append(&self, values: &[(String, Vec<u8>)]) -> Result<(), NotStored> {
-        let numbered = (self.take_ids(values)..).zip(values);
-        let numbered = Vec::from_iter(numbered.map(|(id, (list, value))| (&**list, id, &**value)));
-        self.insert(numbered).await
-    }
-
-    /// As [`Self::append`], for values of one list that replace the first messages `in_flight`.
-    pub(crate) async fn take_over(
+    /// Appends each value to its list, and returns when all are durable. After an error some lists may have theirs. With
+    /// `in_flight`, the values are of one list, and replace the first of those messages.
+    pub(crate) async fn append(
         &self,
         values: &[(String, Vec<u8>)],
-        mut in_flight: InFlight,
+        in_flight: Option<&InFlight>,
     ) -> Result<(), NotStored> {
-        let Some((list, _)) = values.first() else {
-            return Ok(());
-        };
-        in_flight.packet_ids.truncate(values.len());
-        let messages = Vec::from_iter(values.iter().map(|(_, value)| list_message(value)));
-        let messages = Vec::from_iter((self.take_ids(values)..).zip(messages));
-        let (spools, lane) = (&self.spools, Lane::new(Layout::List, list));
-        let taken = spools.take_over(&self.output, lane, messages, in_flight);
-        taken.await
-    }
-
-    /// Returns the first of the values' ids.
-    fn take_ids(&self, values: &[(String, Vec<u8>)]) -> u64 {
-        let lists = BTreeMap::from_iter(values.iter().map(|(list, _)| (list, ())));
-        let known = lists
-            .keys()
-            .flat_map(|list| self.spools_of(list))
-            .map(|spool| spool.last_seq);
-        self.last_id
-            .fetch_max(known.fold(wall_ns() / 1000, u64::max), Relaxed);
-        self.last_id.fetch_add(values.len() as u64, Relaxed) + 1
+        let lists = BTreeSet::from_iter(values.iter().map(|(list, _)| list));
+        let known = lists.into_iter().filter_map(|list| self.last_id(list));
+        let least = known.fold(wall_ns() / 1000, u64::max);
+        self.last_id.fetch_max(least, Relaxed);
+        let first_id = self.last_id.fetch_add(values.len() as u64, Relaxed) + 1;
+        let numbered = (first_id..).zip(values);
+        let numbered = Vec::from_iter(numbered.map(|(id, (list, value))| (&**list, id, &**value)));
+        self.insert(numbered, in_flight).await
     }
 
     /// Appends values of another list, which ascend. They keep their ids unless the list has later ones.
@@ -114,18 +95,22 @@ impl Lists {
             let numbered = values
                 .iter()
                 .map(|value| (list, value.id, &**value.bytes()));
-            return self.insert(numbered.collect()).await;
+            return self.insert(numbered.collect(), None).await;
         }
         let copies = Vec::from_iter(
             values
                 .iter()
                 .map(|value| (list.to_owned(), value.bytes().to_vec())),
         );
-        self.append(&copies).await
+        self.append(&copies, None).await
     }
 
     /// As [`Self::append`], for values that have ids already. Those of one list must ascend.
-    pub(crate) async fn insert(&self, values: Vec<(&str, u64, &[u8])>) -> Result<(), NotStored> {
+    pub(crate) async fn insert(
+        &self,
+        values: Vec<(&str, u64, &[u8])>,
+        in_flight: Option<&InFlight>,
+    ) -> Result<(), NotStored> {
         let mut by_list = BTreeMap::<_, Vec<_>>::new();
         for (list, id, value) in values {
             by_list
@@ -135,7 +120,7 @@ impl Lists {
         }
         let mut appends = Vec::new();
         for (lane, messages) in by_list {
-            appends.push(self.spools.append(&self.output, lane, messages));
+            appends.push(self.spools.append(&self.output, lane, messages, in_flight));
         }
         try_join_all(appends).await.map(drop)
     }

@@ -78,34 +78,29 @@ impl Spools {
         &self.probes
     }
 
-    /// Returns when the messages are durable. See [`SpoolRequest::Append`].
+    /// Returns when the messages are durable. See [`SpoolRequest::Append`], and for `in_flight` [`SpoolRequest::TakeOver`].
     pub(crate) async fn append(
         &self,
         output: &Arc<Output>,
         lane: Lane,
         messages: Vec<(u64, Message)>,
+        in_flight: Option<&InFlight>,
     ) -> Result<(), NotStored> {
-        let shard = xxh3_64(lane.name.as_bytes()) as usize % self.probes.len();
-        let append = |to| SpoolRequest::Append(output.clone(), lane, messages, to);
-        self.store(shard, append).await
-    }
-
-    /// See [`SpoolRequest::TakeOver`].
-    pub(crate) async fn take_over(
-        &self,
-        output: &Arc<Output>,
-        lane: Lane,
-        messages: Vec<(u64, Message)>,
-        in_flight: InFlight,
-    ) -> Result<(), NotStored> {
+        let Some(in_flight) = in_flight else {
+            let shard = xxh3_64(lane.name.as_bytes()) as usize % self.probes.len();
+            let append = |to| SpoolRequest::Append(output.clone(), lane, messages, to);
+            return self.store(shard, append).await;
+        };
         let claim = |to| SpoolRequest::Append(output.clone(), lane.clone(), Vec::new(), to);
         self.store(in_flight.shard, claim).await?;
+        let packet_ids = in_flight.packet_ids.iter().take(messages.len());
+        let packet_ids = packet_ids.flatten().copied().collect();
         let take_over = |reply_to| SpoolRequest::TakeOver {
             output: output.clone(),
             lane,
             messages,
-            client_id: in_flight.client_id,
-            packet_ids: in_flight.packet_ids.into_iter().flatten().collect(),
+            client_id: in_flight.client_id.clone(),
+            packet_ids,
             reply_to,
         };
         self.store(in_flight.shard, take_over).await

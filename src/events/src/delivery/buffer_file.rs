@@ -81,7 +81,7 @@ impl BufferFile {
                 .unzip();
             last = keys.last().cloned();
             if spools
-                .append(output, Lane::new(Layout::Log, &name), chunks)
+                .append(output, Lane::new(Layout::Log, &name), chunks, None)
                 .await
                 .is_err()
                 || !self.remove(keys).await

@@ -230,7 +230,7 @@ impl<'a, L: Lender> Sender<'a, L> {
             return Ok(());
         };
         let count = letters.len();
-        let outcome = self.dead_letters.set_aside(source, letters).await;
+        let outcome = self.dead_letters.set_aside(source, letters, None).await;
         let mut stored = outcome.as_ref().map_or_else(|full| full.stored, |()| count);
         self.health.count_set_aside(stored as u64, &reason);
         self.is_short_of_room.update(|was| was || outcome.is_err());

@@ -101,5 +101,5 @@ async fn insert_missing(lists: &Lists, list: &str, values: &[(u64, Vec<u8>)]) ->
             missing.push((list, *id, &**value));
         }
     }
-    lists.insert(missing).await.ok()
+    lists.insert(missing, None).await.ok()
 }

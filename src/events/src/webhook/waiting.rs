@@ -125,7 +125,7 @@ impl Waiting {
                 .is_none_or(|limit| self.bytes() + bytes <= 2 * limit);
         let is_added = has_room
             && self.client_count() <= CLIENTS_MAX
-            && self.lists.append(&values).await.is_ok();
+            && self.lists.append(&values, None).await.is_ok();
         if is_added {
             lock(&self.progress)
                 .hanging
