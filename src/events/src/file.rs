@@ -22,24 +22,21 @@ const META: TableDefinition<'static, &str, u64> = TableDefinition::new("meta");
 /// A row is read once or twice, so the cache only has to hold the pages of a commit.
 const CACHE_BYTES: usize = 2 << 20;
 
-/// The tables of a kind of file.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Schema {
-    pub(crate) create_tables: fn(&WriteTransaction) -> Result<(), TableError>,
-    pub(crate) insert: InsertRow,
-}
+/// Calls [`fill_table`] for each table of a kind of file.
+pub(crate) type Schema = fn(&WriteTransaction, Option<Row<'_>>) -> Result<(), redb::Error>;
 
-/// Inserts a salvaged row, given its table's name and its encoded key and value.
-type InsertRow = fn(&WriteTransaction, &str, &[u8], &[u8]) -> Result<(), redb::Error>;
+/// A salvaged row: the name of its table, and its encoded key and value.
+type Row<'a> = (&'a str, &'a [u8], &'a [u8]);
 
-/// Inserts an encoded row, if it is of this table.
-pub(crate) fn insert_encoded<K: Key + 'static, V: Value + 'static>(
+/// Creates the table if it is missing, and inserts `row` if that is one of its own.
+pub(crate) fn fill_table<K: Key + 'static, V: Value + 'static>(
     transaction: &WriteTransaction,
     table: TableDefinition<'_, K, V>,
-    (name, key, value): (&str, &[u8], &[u8]),
+    row: Option<Row<'_>>,
 ) -> Result<(), redb::Error> {
-    if name == table.name() {
-        (transaction.open_table(table)?).insert(K::from_bytes(key), V::from_bytes(value))?;
+    let mut rows = transaction.open_table(table)?;
+    if let Some((_, key, value)) = row.filter(|(name, ..)| *name == table.name()) {
+        rows.insert(K::from_bytes(key), V::from_bytes(value))?;
     }
     Ok(())
 }
@@ -132,8 +129,8 @@ impl DatabaseFile {
         raise_format(&database, self.format, self.schema)?;
         let transaction = database.begin_write()?;
         let salvaged = corqtt_redb::salvage(&self.path, &mut |table, key, value| {
-            insert_encoded(&transaction, META, (table, key, value))
-                .and_then(|()| (self.schema.insert)(&transaction, table, key, value))
+            fill_table(&transaction, META, Some((table, key, value)))
+                .and_then(|()| (self.schema)(&transaction, Some((table, key, value))))
                 .map_err(std::io::Error::other)
         })?;
         transaction.commit()?;
@@ -216,7 +213,7 @@ fn raise_format(database: &Database, least: u64, schema: Schema) -> Result<u64, 
     }
     let transaction = database.begin_write()?;
     transaction.open_table(META)?.insert(FORMAT_KEY, least)?;
-    (schema.create_tables)(&transaction)?;
+    schema(&transaction, None)?;
     transaction.commit()?;
     Ok(least)
 }
@@ -228,10 +225,7 @@ mod tests {
     const FILE: &str = "a.redb";
 
     fn open(directory: &Path, formats: RangeInclusive<u64>) -> anyhow::Result<DatabaseFile> {
-        let schema = Schema {
-            create_tables: |_| Ok(()),
-            insert: |_, _, _, _| Ok(()),
-        };
+        let schema: Schema = |_, _| Ok(());
         DatabaseFile::open(&directory.join(FILE), "the file", "path", formats, schema)
     }
 

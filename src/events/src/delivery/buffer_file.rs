@@ -19,7 +19,7 @@ use redb::TableDefinition;
 use super::entry::{Entry, Origin};
 use super::lanes::Lanes;
 use super::metrics::Metrics;
-use crate::file::{Schema, insert_encoded};
+use crate::file::{Schema, fill_table};
 use crate::migration::{RowKey, Rows, Table};
 use crate::spools::Spools;
 
@@ -44,10 +44,7 @@ impl BufferFile {
         node: &str,
         metrics: &Arc<Metrics>,
     ) -> anyhow::Result<Option<Arc<Self>>> {
-        let schema = Schema {
-            create_tables: |new| new.open_table(CHUNKS).map(drop),
-            insert: |new, table, key, value| insert_encoded(new, CHUNKS, (table, key, value)),
-        };
+        let schema: Schema = |new, row| fill_table(new, CHUNKS, row);
         let what = format!("the buffer of {}", metrics.output().name());
         let Some(rows) = Rows::open(path, [&what, "buffer.path"], 3, (CHUNKS, schema))? else {
             return Ok(None);

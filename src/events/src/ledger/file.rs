@@ -17,7 +17,7 @@ use corqtt_shards::outputs::RowId;
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::LedgerRow;
-use crate::file::{DatabaseFile, Schema, insert_encoded};
+use crate::file::{DatabaseFile, Schema, fill_table};
 
 const CLOCK: TableDefinition<'static, (), u64> = TableDefinition::new("clock");
 const CONNECTIONS: TableDefinition<'static, &str, (u64, &str, &str)> =
@@ -43,15 +43,9 @@ pub(crate) struct Contents {
 impl LedgerFile {
     pub(super) fn open(directory: &Path) -> anyhow::Result<(Self, Contents)> {
         let path = directory.join("ledger.redb");
-        let schema = Schema {
-            create_tables: |new| {
-                new.open_table(CLOCK)?;
-                new.open_table(CONNECTIONS).map(drop)
-            },
-            insert: |new, table, key, value| {
-                insert_encoded(new, CLOCK, (table, key, value))?;
-                insert_encoded(new, CONNECTIONS, (table, key, value))
-            },
+        let schema: Schema = |new, row| {
+            fill_table(new, CLOCK, row)?;
+            fill_table(new, CONNECTIONS, row)
         };
         let file = DatabaseFile::open(&path, "the events' ledger", "events.path", 1..=1, schema)?;
         let ledger = Self {

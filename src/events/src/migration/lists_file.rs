@@ -15,7 +15,7 @@ use corqtt_shards::outputs::Size;
 use redb::TableDefinition;
 
 use super::rows::{RowKey, Rows, Table};
-use crate::file::{Schema, insert_encoded};
+use crate::file::{Schema, fill_table};
 use crate::lists::Lists;
 
 const VALUES: Table = TableDefinition::new("values");
@@ -31,10 +31,7 @@ impl ListsFile {
     /// # Errors
     /// The file exists, and cannot be used.
     pub(crate) fn open(path: &Path, names: [&str; 2]) -> anyhow::Result<Option<Self>> {
-        let schema = Schema {
-            create_tables: |new| new.open_table(VALUES).map(drop),
-            insert: |new, table, key, value| insert_encoded(new, VALUES, (table, key, value)),
-        };
+        let schema: Schema = |new, row| fill_table(new, VALUES, row);
         Ok(Rows::open(path, names, 1, (VALUES, schema))?.map(Self))
     }
 
