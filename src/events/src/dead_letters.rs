@@ -26,7 +26,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{RwLock, watch};
 
 use crate::lists::{ALL, Lists};
-use crate::migration::ListsFile;
+use crate::migration::Rows;
 pub use crate::spools::InFlight;
 use crate::spools::{Spools, Value};
 use crate::throttle::Throttle;
@@ -110,7 +110,7 @@ pub struct DeadLetters {
     lists: Lists,
     outputs: Arc<Outputs>,
     /// What a release before 0.7.0 has left. Without a store it keeps each letter until that is removed.
-    old: Option<ListsFile>,
+    old: Option<Arc<Rows>>,
     is_migrated: watch::Sender<bool>,
     trouble: Mutex<Trouble>,
     node_state: OnceLock<Arc<NodeState>>,
@@ -157,7 +157,7 @@ impl DeadLetters {
             .configure(&[OutputKind::DeadLetters], [(name.to_owned(), terms)]);
         let output = spools.outputs().get(name);
         let path = settings.directory.join("dead-letters.redb");
-        let old = ListsFile::open(&path, ["the file of dead letters", "events.path"])?;
+        let old = Rows::open_lists(&path, ["the file of dead letters", "events.path"])?;
         Ok(Arc::new(Self {
             outputs: spools.outputs().clone(),
             lists: Lists::new(spools, output),

@@ -115,18 +115,14 @@ impl BufferFile {
         self.metrics
             .disk_errors
             .fetch_add(removed.is_none().into(), Relaxed);
-        self.subtract(removed.unwrap_or(0));
+        let subtract = |left: u64| left.saturating_sub(removed.unwrap_or(0));
+        self.metrics.file_bytes.update(Relaxed, Relaxed, subtract);
         if !self.rows.path().exists() {
             // what is still counted lay in the gaps that damage has left
             self.metrics
                 .count_damaged(self.metrics.file_bytes.swap(0, Relaxed));
         }
         removed.is_some()
-    }
-
-    fn subtract(&self, bytes: u64) {
-        let _ = (self.metrics.file_bytes)
-            .try_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(bytes)));
     }
 
     /// Each entry gets its origin, which gives a webhook's event the id that it had.

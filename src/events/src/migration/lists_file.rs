@@ -14,7 +14,7 @@ use std::time::Duration;
 use corqtt_shards::outputs::Size;
 use redb::TableDefinition;
 
-use super::rows::{RowKey, Rows, Table};
+use super::rows::{Rows, Table};
 use crate::file::{Schema, fill_table};
 use crate::lists::Lists;
 
@@ -22,29 +22,25 @@ const VALUES: Table = TableDefinition::new("values");
 /// The time between two attempts to write to a full store.
 const STORE_RETRY: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
-pub(crate) struct ListsFile(Arc<Rows>);
-
-impl ListsFile {
+impl Rows {
     /// `None` if nothing is left at `path`. `names` are what the file is, and the setting of its place.
     ///
     /// # Errors
     /// The file exists, and cannot be used.
-    pub(crate) fn open(path: &Path, names: [&str; 2]) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn open_lists(path: &Path, names: [&str; 2]) -> anyhow::Result<Option<Arc<Self>>> {
         let schema: Schema = |new, row| fill_table(new, VALUES, row);
-        Ok(Rows::open(path, names, 1, (VALUES, schema))?.map(Self))
+        Self::open(path, names, 1, (VALUES, schema))
     }
 
     /// Gives `lists` all values under their ids. `convert` makes the new list and value of the old ones. The file keeps
     /// the values unless the store has them.
     pub(crate) async fn move_into(
-        &self,
+        self: &Arc<Self>,
         lists: &Lists,
         convert: impl Fn(&str, Vec<u8>) -> (String, Vec<u8>),
     ) {
         let mut last = None;
         while let Some(rows) = self
-            .0
             .read(last.take(), |_| true)
             .await
             .filter(|rows| !rows.is_empty())
@@ -62,19 +58,9 @@ impl ListsFile {
             }
             last = keys.last().cloned();
             if lists.output().is_stored() {
-                self.0.remove(keys).await;
+                self.remove(keys).await;
             }
         }
-    }
-
-    /// For values that only memory had beside the file, and that are done with.
-    pub(crate) async fn remove(&self, keys: Vec<RowKey>) {
-        self.0.remove(keys).await;
-    }
-
-    /// As [`Self::remove`], for all values.
-    pub(crate) async fn delete(&self) {
-        self.0.delete().await;
     }
 }
 

@@ -4,5 +4,4 @@
 mod lists_file;
 mod rows;
 
-pub(crate) use self::lists_file::ListsFile;
 pub(crate) use self::rows::{RowKey, Rows, Table};

@@ -24,7 +24,7 @@ use super::group::{Group, Item};
 use super::receiver::HttpReceiver;
 use crate::delivery::Pass;
 use crate::lists::{ALL, Lists};
-use crate::migration::ListsFile;
+use crate::migration::Rows;
 use crate::spools::{RETRY, Value};
 
 const CLIENTS_MAX: usize = 10_000;
@@ -47,7 +47,7 @@ pub(super) const BACKOFF: Backoff = Backoff {
 pub(super) struct Waiting {
     lists: Arc<Lists>,
     /// What a release before 0.7.0 has left.
-    old: Option<ListsFile>,
+    old: Option<Arc<Rows>>,
     progress: Mutex<Progress>,
 }
 
@@ -65,7 +65,7 @@ impl Waiting {
         let names = ["the file of a webhook's waiting events", "buffer.path"];
         Ok(Self {
             lists,
-            old: ListsFile::open(&directory.join("waiting.redb"), names)?,
+            old: Rows::open_lists(&directory.join("waiting.redb"), names)?,
             progress: Mutex::default(),
         })
     }
