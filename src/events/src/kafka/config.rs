@@ -39,7 +39,7 @@ pub struct Config {
     pub(super) has_sequence: bool,
     pub(super) topics: Rules,
     pub(super) filters: Rules,
-    pub(super) routes: Arc<Routes>,
+    pub(super) routes: Routes,
     pub(super) terms: Terms,
     /// Where a release before 0.7.0 has left its buffer.
     pub(super) directory: PathBuf,
@@ -133,7 +133,7 @@ impl Config {
             has_sequence: root.take("sequence").bool().unwrap_or(false),
             topics: Rules::new(&topics),
             filters: Rules::new(&rule_list(rules.take("filters"))),
-            routes: Arc::new(Routes::new(topic, routes)),
+            routes: Routes::new(topic, routes),
             terms,
             directory,
         }

@@ -49,25 +49,19 @@ const WORDING: Wording = Wording {
 #[derive(Debug)]
 pub struct Metrics {
     pub(super) health: Health,
-    /// The brokers and the default topic.
-    place: String,
-    selector: Selector,
+    pub(super) config: Config,
 }
 
 impl Metrics {
-    pub(super) fn new(queue: Arc<delivery::Metrics>, config: &Config) -> Self {
-        let (brokers, routes) = (&config.kafka.brokers, &config.routes);
-        let lanes = 1 + routes.other_topics.len();
-        Self {
-            health: Health::new(&WORDING, &brokers.join(","), queue, lanes),
-            place: format!("topic {} at {}", routes.default_topic, brokers.join(", ")),
-            selector: config.selector().clone(),
-        }
+    pub(super) fn new(queue: Arc<delivery::Metrics>, config: Config) -> Self {
+        let lanes = 1 + config.routes.other_topics.len();
+        let health = Health::new(&WORDING, &config.kafka.brokers.join(","), queue, lanes);
+        Self { health, config }
     }
 
     /// The rules and routes that no message can take.
     pub const fn selector(&self) -> &Selector {
-        &self.selector
+        self.config.selector()
     }
 
     /// Why the bridge is not up, and the next step.
@@ -83,8 +77,10 @@ impl Metrics {
         self.health.metrics()
     }
 
-    pub fn place(&self) -> &str {
-        &self.place
+    /// The default topic and the brokers.
+    pub fn place(&self) -> String {
+        let brokers = self.config.kafka.brokers.join(", ");
+        format!("topic {} at {brokers}", self.config.routes.default_topic)
     }
 
     /// Failed attempts since start, by cause.

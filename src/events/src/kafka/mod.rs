@@ -34,7 +34,6 @@ pub(crate) struct Kafka {
     pub(crate) driver: Driver,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) resender: Resender,
-    outlet: KafkaOutlet,
 }
 
 impl Kafka {
@@ -47,8 +46,7 @@ impl Kafka {
         spools: &Arc<Spools>,
         dead_letters: Arc<DeadLetters>,
     ) -> anyhow::Result<Self> {
-        let (config, outputs, name) =
-            (Arc::new(config), spools.outputs(), OutputKind::Kafka.name());
+        let (outputs, name) = (spools.outputs(), OutputKind::Kafka.name());
         outputs.configure(
             &[OutputKind::Kafka],
             [(name.to_owned(), config.terms.clone())],
@@ -57,30 +55,25 @@ impl Kafka {
             log::warn!("{warning}");
         }
         let queue = delivery::Metrics::new(outputs.get(name), false);
-        let metrics = Arc::new(Metrics::new(queue.clone(), &config));
         let options = Options {
             lanes: config.routes.other_topics.clone(),
             old: BufferFile::open(&config.directory.join("bridge.redb"), &config.node, &queue)?,
             lists: None,
         };
-        let outlet = KafkaOutlet {
-            metrics: metrics.clone(),
-            config: config.clone(),
-        };
+        let metrics = Arc::new(Metrics::new(queue.clone(), config));
         let own = metrics.clone();
         let (resend_to, resends) = mpsc::channel(1);
         let producers = async move |readers: &[Reader]| {
-            producer::run(&config, &own.health, &dead_letters, readers, resends).await;
+            producer::run(&own.config, &own.health, &dead_letters, readers, resends).await;
         };
         Ok(Self {
             driver: Driver::start(spools, "kafka-producer", options, queue, producers)?,
             metrics,
             resender: Resender(resend_to),
-            outlet,
         })
     }
 
     pub(crate) fn outlet(&self) -> Box<dyn Outlet> {
-        Box::new(self.outlet.clone())
+        Box::new(KafkaOutlet(self.metrics.clone()))
     }
 }

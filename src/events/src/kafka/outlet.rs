@@ -7,52 +7,48 @@ use corqtt_codec::namespace;
 use corqtt_port::bridge::{Action, Event, Kind};
 use corqtt_shards::outputs::{Outlet, Output};
 
-use super::config::Config;
 use super::metrics::Metrics;
 
 /// It is not named after its Kafka topic, so that correcting `kafka-options.topic` keeps the order of a backlog.
 const DEFAULT_LANE: &str = "";
 
-#[derive(Clone, Debug)]
-pub(super) struct KafkaOutlet {
-    pub(super) config: Arc<Config>,
-    pub(super) metrics: Arc<Metrics>,
-}
+#[derive(Debug)]
+pub(super) struct KafkaOutlet(pub(super) Arc<Metrics>);
 
 impl Outlet for KafkaOutlet {
     fn output(&self) -> &Arc<Output> {
-        self.metrics.queue().output()
+        self.0.queue().output()
     }
 
     fn takes_topic(&self, topic: &str) -> bool {
-        self.config.topics.take(namespace::split_topic(topic).1)
+        self.0.config.topics.take(namespace::split_topic(topic).1)
     }
 
     fn takes(&self, event: &Event<'_>) -> bool {
         match event.kind {
             Kind::Action(Action::Connect { .. } | Action::Disconnect { .. }) => {
-                !self.config.has_sequence
+                !self.0.config.has_sequence
             }
-            Kind::Connected { .. } | Kind::Disconnected { .. } => self.config.has_sequence,
+            Kind::Connected { .. } | Kind::Disconnected { .. } => self.0.config.has_sequence,
             Kind::Action(_) => true,
             Kind::Subscribed { .. } | Kind::Unsubscribed { .. } => false,
         }
     }
 
     fn takes_filter(&self, filter: &str) -> bool {
-        self.config.filters.take(filter)
+        self.0.config.filters.take(filter)
     }
 
     fn is_sequenced(&self) -> bool {
-        self.config.has_sequence
+        self.0.config.has_sequence
     }
 
     fn delays_acks(&self) -> bool {
-        self.config.acks_wait
+        self.0.config.acks_wait
     }
 
     fn lane(&self, topic: Option<&str>) -> &str {
-        let routes = &self.config.routes;
+        let routes = &self.0.config.routes;
         let route = topic.and_then(|topic| routes.find_for(namespace::split_topic(topic).1));
         let other = route.filter(|route| route.topic != routes.default_topic);
         other.map_or(DEFAULT_LANE, |route| &route.topic)
@@ -60,12 +56,8 @@ impl Outlet for KafkaOutlet {
 
     fn is_blocked(&self, _client_id: &str, topic: Option<&str>) -> bool {
         let lane = self.lane(topic);
-        let other = self
-            .config
-            .routes
-            .other_topics
-            .iter()
-            .position(|name| name == lane);
-        self.metrics.health.is_blocked(other.map_or(0, |at| at + 1))
+        let others = &self.0.config.routes.other_topics;
+        let other = others.iter().position(|name| name == lane);
+        self.0.health.is_blocked(other.map_or(0, |at| at + 1))
     }
 }

@@ -82,7 +82,7 @@ async fn describe(sources: &Sources) -> Result<System, Failure> {
             .filter(|(_, count)| *count > 0)
             .map(|(cause, count)| (format!("{cause}_errors"), count));
         Service {
-            description: bridge.place().to_owned(),
+            description: bridge.place(),
             up: bridge.is_up(),
             counters: bridge
                 .queue()
