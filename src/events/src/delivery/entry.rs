@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const WITH_ORIGIN: &[u8] = &[0, 0, 0, 6];
 
 /// Where an event was queued first. A webhook's event gets its `node` and its id from that.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin<'a> {
     pub(crate) node: &'a str,
     pub(crate) offset: u64,

@@ -9,8 +9,8 @@ use tokio::sync::{mpsc, oneshot};
 use crate::dead_letters::{Content, DeadLetter, NewLetter};
 use crate::delivery::{Entry, Origin};
 
-/// An encoded entry, and who waits to hear whether Kafka has taken it.
-pub(super) type Resend = (Vec<u8>, oneshot::Sender<Result<(), NotAccepted>>);
+/// A letter, and who waits to hear whether Kafka has taken it.
+pub(super) type Resend = (DeadLetter, oneshot::Sender<Result<(), NotAccepted>>);
 
 /// Sends dead letters to Kafka again.
 #[derive(Clone, Debug)]
@@ -22,10 +22,8 @@ impl Resender {
     /// # Errors
     /// Why Kafka may not have the record.
     pub async fn resend(&self, letter: &DeadLetter) -> Result<(), NotAccepted> {
-        let entry = entry_of(letter)
-            .ok_or_else(|| NotAccepted::Refused("it is no record for Kafka".to_owned()))?;
         let (reply_to, answer) = oneshot::channel();
-        let _ = self.0.send((entry, reply_to)).await;
+        let _ = self.0.send((letter.clone(), reply_to)).await;
         answer
             .await
             .unwrap_or_else(|_| Err(NotAccepted::Failed("the broker is stopping".to_owned())))
@@ -39,7 +37,8 @@ pub(super) fn letter_of(origin: Origin<'_>, event: &[u8], reason: String) -> New
     if let Kind::Action(Action::Publish(publish)) = &mut event.kind {
         payload = std::mem::take(&mut publish.payload);
     }
-    encode(origin, &event, &mut encoded);
+    origin.encode(&mut encoded);
+    event.encode(&mut encoded);
     let tenant = event.namespace().map(str::to_owned);
     let written = event.into_written();
     let content = Content::Record {
@@ -60,30 +59,15 @@ pub(super) fn letter_of(origin: Origin<'_>, event: &[u8], reason: String) -> New
     }
 }
 
-pub(super) fn decode(entry: &[u8]) -> Option<Entry<'_>> {
-    Entry::all(
-        entry,
-        Origin {
-            node: "",
-            offset: 0,
-        },
-    )
-    .next()
-}
-
-fn entry_of(letter: &DeadLetter) -> Option<Vec<u8>> {
+/// The entry of a letter. Its `event_bytes` lack the payload.
+pub(super) fn entry_of(letter: &DeadLetter) -> Option<Entry<'_>> {
     let Content::Record { entry, .. } = &letter.content else {
         return None;
     };
-    let (mut entry, mut encoded) = (decode(entry)?, Vec::new());
+    // the entry brings its own origin along
+    let mut entry = Entry::all(entry, Origin::default()).next()?;
     if let Kind::Action(Action::Publish(publish)) = &mut entry.event.kind {
         publish.payload = &letter.payload;
     }
-    encode(entry.origin, &entry.event, &mut encoded);
-    Some(encoded)
-}
-
-fn encode(origin: Origin<'_>, event: &Event<'_>, out: &mut Vec<u8>) {
-    origin.encode(out);
-    event.encode(out);
+    Some(entry)
 }

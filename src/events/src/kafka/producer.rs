@@ -20,7 +20,7 @@ use super::metrics::Cause;
 use super::partitioner::Partitioner;
 use super::receiver::LeaderReceiver;
 use super::record::Item;
-use crate::dead_letters::DeadLetters;
+use crate::dead_letters::{DeadLetter, DeadLetters};
 use crate::delivery::{Exporter, Health, Lender, Loan, Pass, Reader, Receiver, Sender, Sequence};
 
 const LOAN_BYTES: usize = 1 << 20;
@@ -45,8 +45,8 @@ pub(super) async fn run(
     let producer = |sender| Producer::new(config, sender);
     let resend = async {
         let mut producer = producer(&senders[0]);
-        while let Some((entry, reply_to)) = resends.recv().await {
-            let _ = reply_to.send(producer.resend(&entry).await);
+        while let Some((letter, reply_to)) = resends.recv().await {
+            let _ = reply_to.send(producer.resend(&letter).await);
         }
     };
     join(
@@ -158,9 +158,9 @@ impl<'a> Producer<'a> {
     }
 
     /// Makes one attempt, and a second one on a new connection, since an idle one can die unnoticed.
-    async fn resend(&mut self, entry: &[u8]) -> Result<(), NotAccepted> {
-        let entry = letters::decode(entry)
-            .ok_or_else(|| NotAccepted::Refused("it cannot be read".to_owned()))?;
+    async fn resend(&mut self, letter: &DeadLetter) -> Result<(), NotAccepted> {
+        let entry = letters::entry_of(letter)
+            .ok_or_else(|| NotAccepted::Refused("it is no record for Kafka".to_owned()))?;
         let item = Item::new(0, entry, &self.config.routes);
         let mut answer = self.send_alone(&item).await;
         if matches!(answer, Err(NotAccepted::Failed(_))) {
