@@ -65,47 +65,34 @@ impl Routes {
 
 /// A route's `key`: text with placeholders.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct KeyTemplate(Vec<Piece>);
-
-#[derive(Debug, PartialEq, Eq)]
-enum Piece {
-    Text(String),
-    ClientId,
-    Username,
-    Topic,
-    Tenant,
-}
+pub(super) struct KeyTemplate(String);
 
 impl KeyTemplate {
     /// `None` if a `%` begins no known placeholder.
-    pub(super) fn parse(mut text: &str) -> Option<Self> {
-        let mut pieces = Vec::new();
-        while let Some((before, rest)) = text.split_once('%') {
-            let (letter, rest) = rest.split_at_checked(1)?;
-            pieces.push(Piece::Text(before.to_owned()));
-            pieces.push(match letter {
-                "c" => Piece::ClientId,
-                "u" => Piece::Username,
-                "t" => Piece::Topic,
-                "n" => Piece::Tenant,
-                "%" => Piece::Text("%".to_owned()),
-                _ => return None,
-            });
-            text = rest;
-        }
-        pieces.push(Piece::Text(text.to_owned()));
-        Some(Self(pieces))
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        expand(text, [""; 4]).map(|_| Self(text.to_owned()))
     }
 
     /// The key of a publish of `entry` to `topic`.
     pub(super) fn fill(&self, entry: &Entry<'_>, topic: &str, tenant: &str) -> String {
-        let texts = self.0.iter().map(|piece| match piece {
-            Piece::Text(text) => text,
-            Piece::ClientId => entry.client_id,
-            Piece::Username => entry.username,
-            Piece::Topic => topic,
-            Piece::Tenant => tenant,
-        });
-        texts.collect()
+        expand(&self.0, [entry.client_id, entry.username, topic, tenant]).expect("it was parsed")
     }
+}
+
+fn expand(mut text: &str, [client_id, username, topic, tenant]: [&str; 4]) -> Option<String> {
+    let mut key = String::with_capacity(text.len() + client_id.len() + topic.len());
+    while let Some((before, rest)) = text.split_once('%') {
+        let (letter, rest) = rest.split_at_checked(1)?;
+        key.push_str(before);
+        key.push_str(match letter {
+            "c" => client_id,
+            "u" => username,
+            "t" => topic,
+            "n" => tenant,
+            "%" => "%",
+            _ => return None,
+        });
+        text = rest;
+    }
+    Some(key + text)
 }
