@@ -23,7 +23,6 @@ use crate::delivery::{BufferFile, Driver, Health, Metrics, Options, Reader, Send
 use crate::lists::Lists;
 use crate::spools::Spools;
 pub use endpoint::Endpoint;
-use exporter::HttpExporter;
 use receiver::{HttpReceiver, WORDING};
 use waiting::Waiting;
 
@@ -76,7 +75,7 @@ impl Webhook {
             reader.await_open().await;
             webhook.waiting.migrate().await;
             tokio::select! {
-                () = reader.feed(HttpExporter::new(for_queue)) => {}
+                () = reader.feed(for_queue) => {}
                 () = webhook.waiting.retry(for_lists) => {}
             }
         };

@@ -2,7 +2,7 @@
 //! Delivers a webhook's queue over parallel requests.
 //!
 //! The events of a loan are split into groups, and each pass tries all that are left. While some keep failing, the loan
-//! grows, so that other clients' events go on. If those arrive, the failing clients' events move to [`Waiting`].
+//! grows, so that other clients' events go on. If those arrive, the failing clients' events move to [`Waiting`](super::waiting::Waiting).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,11 +16,9 @@ use foldhash::{HashMap, HashSet};
 use futures_util::{StreamExt, stream};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::Webhook;
 use super::group::{Failing, Group, Item, by_client, groups};
 use super::receiver::HttpReceiver;
-use super::waiting::Waiting;
-use crate::delivery::{Exporter, Loan, Origin, Pass, Reader};
+use crate::delivery::{Exporter, Loan, Origin, Pass};
 use crate::json::{self, Medium};
 
 /// The size of a loan with `batch: 1`, with batches, and at most while requests fail.
@@ -41,15 +39,7 @@ const FEW_CLIENTS: usize = 8;
 const MANY_CLIENTS: usize = 256;
 const MANY_FAILING_MAX: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
-pub(super) struct HttpExporter<'a> {
-    receiver: HttpReceiver<'a>,
-    webhook: &'a Webhook,
-    waiting: &'a Waiting,
-    reader: &'a Reader,
-}
-
-impl Exporter<Loan> for HttpExporter<'_> {
+impl Exporter<Loan> for HttpReceiver<'_> {
     fn loan_bytes(&self) -> usize {
         match self.webhook.endpoint().settings().batch {
             1 => LOAN_BYTES,
@@ -58,14 +48,14 @@ impl Exporter<Loan> for HttpExporter<'_> {
     }
 
     async fn deliver(&mut self, loan: &Loan) {
-        let (mut left, mut lent_bytes, sender) = (Vec::new(), loan.bytes(), self.receiver.sender);
+        let (mut left, mut lent_bytes, sender) = (Vec::new(), loan.bytes(), self.sender);
         let accepted_before = sender.accepted();
         self.add(loan, &mut left);
         let pass = async |pauses: u32| {
             if (left.iter().any(|group| persists(group).is_some())
                 || pauses > 1 && self.is_shared() && are_few_tenants(&left))
                 && let Some(room @ 1..) = GROWN_LOAN_BYTES.checked_sub(lent_bytes)
-                && let Some(more) = self.reader.extend_loan(room).await
+                && let Some(more) = self.sender.reader.extend_loan(room).await
             {
                 lent_bytes += more.bytes();
                 self.add(&more, &mut left);
@@ -74,7 +64,7 @@ impl Exporter<Loan> for HttpExporter<'_> {
             self.try_groups(loan, &mut left).await;
             // the loan of a full output cannot grow, and no later event would show that the receiver works
             let is_crowded = sender.accepted() > accepted_before
-                && self.reader.metrics().output().used_part() >= CROWDED_PART;
+                && self.sender.reader.metrics().output().used_part() >= CROWDED_PART;
             self.move_to_waiting(&mut left, is_crowded || lent_bytes >= GROWN_LOAN_BYTES)
                 .await;
             let is_held_up = left.iter().any(|group| group.failures() > 1);
@@ -89,16 +79,7 @@ impl Exporter<Loan> for HttpExporter<'_> {
     }
 }
 
-impl<'a> HttpExporter<'a> {
-    pub(super) const fn new(receiver: HttpReceiver<'a>) -> Self {
-        Self {
-            receiver,
-            webhook: receiver.webhook,
-            waiting: &receiver.webhook.waiting,
-            reader: receiver.sender.reader,
-        }
-    }
-
+impl HttpReceiver<'_> {
     /// Puts a loan's events behind those of their clients, or into new groups.
     fn add(&self, loan: &Loan, left: &mut Vec<Group>) {
         let items = left.iter().enumerate().flat_map(|(at, group)| {
@@ -109,7 +90,8 @@ impl<'a> HttpExporter<'a> {
                 .map(move |item| (item.client_id.clone(), at))
         });
         let group_of: HashMap<_, _> = items.collect();
-        let (mut new, mut behind, has_waiting) = (Vec::new(), Vec::new(), !self.waiting.is_empty());
+        let (mut new, mut behind) = (Vec::new(), Vec::new());
+        let has_waiting = !self.webhook.waiting.is_empty();
         for item in self.render(loan) {
             match group_of.get(&item.client_id) {
                 Some(at) => left[*at].events.pending.push_back(item),
@@ -150,7 +132,7 @@ impl<'a> HttpExporter<'a> {
     /// Tries the groups, those with the fewest failures first. A receiver that takes nothing gets only some.
     async fn try_groups(&self, loan: &Loan, left: &mut Vec<Group>) {
         let concurrency = self.webhook.endpoint().settings().concurrency;
-        let (accepted, failed) = (self.receiver.sender.accepted(), &Cell::new(0));
+        let (accepted, failed) = (self.sender.accepted(), &Cell::new(0));
         left.sort_by_key(Group::failures);
         if left.iter().any(|group| group.failures() > 0) {
             take_turns(left);
@@ -158,15 +140,15 @@ impl<'a> HttpExporter<'a> {
         stream::iter(left.iter_mut())
             .for_each_concurrent(concurrency, |group| async move {
                 let is_down = failed.get() >= concurrency.max(FEW_CLIENTS)
-                    && self.receiver.sender.accepted() == accepted;
+                    && self.sender.accepted() == accepted;
                 if !is_down && !self.is_aside(group.client_id()) {
                     let is_dropped = |item: &Item| item.position < loan.dropped_below();
-                    self.receiver.advance(group, is_dropped).await;
+                    self.advance(group, is_dropped).await;
                     failed.update(|count| count + usize::from(!group.is_empty()));
                 }
             })
             .await;
-        self.receiver.set_aside(left).await;
+        self.set_aside(left).await;
         for group in std::mem::take(left) {
             match persists(&group) {
                 _ if group.is_empty() => {}
@@ -176,10 +158,10 @@ impl<'a> HttpExporter<'a> {
         }
     }
 
-    /// Whether a client's events go to [`Waiting`] untried. A pass waits for each request, so one that hangs holds up all.
+    /// Whether a client's events go to [`Waiting`](super::waiting::Waiting) untried. A pass waits for each request, so one that hangs holds up all.
     fn is_aside(&self, client_id: &str) -> bool {
-        self.waiting.contains(client_id)
-            || self.waiting.is_tenant_hanging(client_id) && self.is_shared()
+        self.webhook.waiting.contains(client_id)
+            || self.webhook.waiting.is_tenant_hanging(client_id) && self.is_shared()
     }
 
     fn is_shared(&self) -> bool {
@@ -190,8 +172,9 @@ impl<'a> HttpExporter<'a> {
     async fn move_to_waiting(&self, left: &mut Vec<Group>, is_loan_full: bool) {
         let are_few = is_loan_full
             && (left.len() <= FEW_CLIENTS || self.is_shared() && are_few_tenants(left));
-        let are_many = is_loan_full && left.len() + self.waiting.client_count() <= MANY_CLIENTS;
-        let is_singled_out = |failing: &Failing| self.receiver.sender.accepted() > failing.accepted;
+        let are_many =
+            is_loan_full && left.len() + self.webhook.waiting.client_count() <= MANY_CLIENTS;
+        let is_singled_out = |failing: &Failing| self.sender.accepted() > failing.accepted;
         let moves = |group: &mut Group| {
             self.is_aside(group.client_id())
                 || persists(group).is_some_and(|failing| {
@@ -200,7 +183,7 @@ impl<'a> HttpExporter<'a> {
                 })
         };
         let moved: Vec<_> = left.extract_if(.., moves).collect();
-        if !moved.is_empty() && !self.waiting.add(&moved).await {
+        if !moved.is_empty() && !self.webhook.waiting.add(&moved).await {
             left.extend(moved);
         }
     }
