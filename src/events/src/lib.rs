@@ -61,7 +61,7 @@ use ledger::Ledger;
 use outlets::{PRESENCE, SelectingOutlet};
 pub use spools::Spools;
 pub use status::Status;
-pub use webhook::{Endpoint, Webhook};
+pub use webhook::{Endpoint, Waiting, Webhook};
 
 /// The names of the outputs that only this process has a use for.
 const TOPICS: &str = "events/topics";

@@ -85,6 +85,6 @@ impl Outlet for SelectingOutlet {
     fn is_blocked(&self, client_id: &str, _topic: Option<&str>) -> bool {
         self.webhook
             .as_ref()
-            .is_some_and(|webhook| webhook.is_client_waiting(client_id))
+            .is_some_and(|webhook| webhook.waiting().contains(client_id))
     }
 }

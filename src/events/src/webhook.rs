@@ -24,7 +24,7 @@ use crate::lists::Lists;
 use crate::spools::Spools;
 pub use endpoint::Endpoint;
 use receiver::{HttpReceiver, WORDING};
-use waiting::Waiting;
+pub use waiting::Waiting;
 
 #[derive(Debug)]
 pub struct Webhook {
@@ -95,22 +95,22 @@ impl Webhook {
         &self.health
     }
 
+    /// The clients whose events fail while those of others arrive.
+    pub const fn waiting(&self) -> &Waiting {
+        &self.waiting
+    }
+
     /// Whether the last request has failed, or any client's events wait after a failure.
     pub fn is_failing(&self) -> bool {
         !self.health.is_up()
             || self.is_held_up.load(Relaxed)
             || self.endpoint().held_for().is_some()
-            || self.failing_clients() > 0
+            || self.waiting.failing_clients() > 0
     }
 
     /// The receiver has answered 410.
     pub fn is_paused(&self) -> bool {
         self.endpoint().is_paused()
-    }
-
-    /// The waiting clients, except those that are catching up.
-    pub fn failing_clients(&self) -> usize {
-        self.waiting.failing_clients()
     }
 
     /// The age of the oldest event in the queue, or for how long some client has been failing.
@@ -119,20 +119,6 @@ impl Webhook {
             .metrics()
             .age_secs()
             .max(self.waiting.failing_secs())
-    }
-
-    /// The clients whose events fail while those of others arrive.
-    pub fn waiting_clients(&self) -> usize {
-        self.waiting.client_count()
-    }
-
-    /// The size of those clients' events.
-    pub fn waiting_bytes(&self) -> u64 {
-        self.waiting.bytes()
-    }
-
-    pub(super) fn is_client_waiting(&self, client_id: &str) -> bool {
-        self.waiting.contains(client_id)
     }
 
     /// Sends the event `webhook.test` once, past the queue. Returns the status, or why the request has failed.

@@ -44,7 +44,7 @@ pub(super) const BACKOFF: Backoff = Backoff {
 };
 
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub struct Waiting {
     lists: Arc<Lists>,
     /// What a release before 0.7.0 has left.
     old: Option<Arc<Rows>>,
@@ -82,11 +82,12 @@ impl Waiting {
         self.lists.is_empty()
     }
 
-    pub(super) fn client_count(&self) -> usize {
+    pub fn client_count(&self) -> usize {
         self.lists.sizes().len()
     }
 
-    pub(super) fn failing_clients(&self) -> usize {
+    /// The waiting clients, except those that are catching up.
+    pub fn failing_clients(&self) -> usize {
         self.client_count()
             .saturating_sub(lock(&self.progress).recovered.len())
     }
@@ -97,11 +98,11 @@ impl Waiting {
             .map_or(0, |since| since.elapsed().as_secs())
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.lists.sizes().values().map(|size| size.bytes).sum()
     }
 
-    pub(super) fn contains(&self, client_id: &str) -> bool {
+    pub(crate) fn contains(&self, client_id: &str) -> bool {
         !self.is_empty() && self.lists.contains(&list_of(client_id))
     }
 
@@ -211,7 +212,7 @@ impl Waiting {
         let began = Instant::now();
         group.events.pending.clear();
         while group.is_empty() && began.elapsed() < TURN_MAX {
-            let Ok(mut values) = self.lists.read(slice::from_ref(list), ALL, PAGE).await else {
+            let Ok(values) = self.lists.read(slice::from_ref(list), ALL, PAGE).await else {
                 return Some(group);
             };
             values.first()?;
@@ -224,19 +225,10 @@ impl Waiting {
             if group.is_empty() {
                 lock(&self.progress).recovered.insert(list.clone());
             }
-            let mut left = group
-                .events
-                .pending
-                .iter()
-                .map(|item| item.position)
-                .peekable();
-            let mut positions = 0..;
-            values.retain(|_| {
-                positions
-                    .next()
-                    .is_some_and(|at| left.next_if_eq(&at).is_none())
-            });
-            if self.lists.remove_each(list, &values).await.is_err() {
+            let left = HashSet::from_iter(group.events.pending.iter().map(|item| item.position));
+            let done = (0..).zip(values).filter(|(at, _)| !left.contains(at));
+            let done = Vec::from_iter(done.map(|(_, value)| value));
+            if self.lists.remove_each(list, &done).await.is_err() {
                 return Some(Group::default());
             }
         }

@@ -18,10 +18,10 @@ type OfWebhook = fn(&Webhook, &Metrics) -> u64;
 const GAUGES: [(&str, &str, OfWebhook); 6] = [
     ("corqtt_webhook_buffer_lost_bytes", "bytes of events that damage to their queue has cost since start", |_, queue| queue.lost_bytes.load(Relaxed)),
     ("corqtt_webhook_up", "0 if the webhook's last request has failed, or some client's events keep failing", |webhook, _| (!webhook.is_failing()).into()),
-    ("corqtt_webhook_buffer_bytes", "bytes of events that wait for the receiver", |webhook, queue| queue.waiting_bytes() + webhook.waiting_bytes()),
-    ("corqtt_webhook_buffer_disk_bytes", "the part of these bytes that is stored", |webhook, queue| queue.stored_bytes() + if queue.output().is_stored() { webhook.waiting_bytes() } else { 0 }),
+    ("corqtt_webhook_buffer_bytes", "bytes of events that wait for the receiver", |webhook, queue| queue.waiting_bytes() + webhook.waiting().bytes()),
+    ("corqtt_webhook_buffer_disk_bytes", "the part of these bytes that is stored", |webhook, queue| queue.stored_bytes() + if queue.output().is_stored() { webhook.waiting().bytes() } else { 0 }),
     ("corqtt_webhook_buffer_age_seconds", "age of the oldest event that waits for the receiver", |webhook, _| webhook.backlog_age_secs()),
-    ("corqtt_webhook_waiting_clients", "clients whose events fail while those of others arrive", |webhook, _| webhook.waiting_clients() as u64),
+    ("corqtt_webhook_waiting_clients", "clients whose events fail while those of others arrive", |webhook, _| webhook.waiting().client_count() as u64),
 ];
 
 /// `None` if events are off.

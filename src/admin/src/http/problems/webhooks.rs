@@ -13,7 +13,7 @@ fn failure(webhook: &Webhook) -> Option<String> {
             "is paused, since its receiver answers 410 Gone; send a test or SIGHUP when it is back"
                 .to_owned(),
         )
-    } else if webhook.failing_clients() > 0 {
+    } else if webhook.waiting().failing_clients() > 0 {
         Some(format!("fails, for some clients or all: {error}"))
     } else {
         webhook.is_failing().then(|| format!("fails: {error}"))

@@ -108,8 +108,8 @@ fn describe(webhook: &events::Webhook) -> Webhook {
         batch: settings.batch,
         state: state.to_owned(),
         paused: webhook.is_paused(),
-        waiting_clients: webhook.waiting_clients(),
-        backlog_bytes: metrics.waiting_bytes() + webhook.waiting_bytes(),
+        waiting_clients: webhook.waiting().client_count(),
+        backlog_bytes: metrics.waiting_bytes() + webhook.waiting().bytes(),
         backlog_age_seconds: webhook.backlog_age_secs(),
         counters: metrics
             .outcomes()
