@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 
 use corqtt_codec::namespace::ALL_TENANTS;
 use corqtt_codec::{Message, PacketId, QoS, TopicName};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, InFlight, NewLetter, NoRoom};
-use corqtt_platform::delivery::NotAccepted;
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, InFlight, NewLetter};
+use corqtt_platform::delivery::{NoRoom, NotAccepted};
 use corqtt_port::kernel::{self, boottime_ns, wall_ms};
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use corqtt_shards::outputs::OutputKind;

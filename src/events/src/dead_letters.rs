@@ -5,14 +5,13 @@
 //! themselves. In the file of a release before 0.7.0, the list is the source and the namespace follows the letter.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use corqtt_codec::namespace;
-use corqtt_platform::delivery::NotAccepted;
+use corqtt_platform::delivery::{NoRoom, NotAccepted};
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::locks::lock;
 use corqtt_settings::EventSettings;
@@ -53,22 +52,6 @@ pub struct NewLetter {
     pub tenant: Option<String>,
     /// The receiver has refused it, so it is tried again. Otherwise it comes back only by command.
     pub is_retried: bool,
-}
-
-/// Only the first `stored` letters are stored. The other messages stay in their queue, as after a failure.
-#[derive(Clone, Copy, Debug)]
-pub struct NoRoom {
-    pub stored: usize,
-    is_store_full: bool,
-}
-
-impl fmt::Display for NoRoom {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.is_store_full {
-            true => "a refused message waits, since the store takes no dead letter now; check the store and its free space",
-            false => "a refused message waits, since its dead letters have no room; send them again or delete them with corqtt ctl dead-letters",
-        })
-    }
 }
 
 /// The way to the receivers of some sources. Each method answers `None` for any other source.

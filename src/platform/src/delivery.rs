@@ -4,6 +4,7 @@
 mod bisection;
 mod size;
 
+use std::fmt;
 use std::time::{Duration, SystemTime};
 
 pub use self::bisection::Bisection;
@@ -39,17 +40,6 @@ impl<F> Reply<F> {
             unsendable: Vec::new(),
         }
     }
-
-    pub fn map_failure<G>(self, convert: impl FnOnce(F) -> G) -> Reply<G> {
-        Reply {
-            batch: self.batch,
-            count: self.count,
-            answer: self.answer.map_err(|answer| answer.map_failure(convert)),
-            culprit: self.culprit,
-            stored: self.stored,
-            unsendable: self.unsendable,
-        }
-    }
 }
 
 /// The answers of a receiver other than an acceptance.
@@ -67,6 +57,22 @@ impl<F> NotAccepted<F> {
             Self::Refused(reason) => NotAccepted::Refused(reason),
             Self::Failed(failure) => NotAccepted::Failed(convert(failure)),
         }
+    }
+}
+
+/// Only the first `stored` dead letters are stored. The other messages stay in their queue, as after a failure.
+#[derive(Clone, Copy, Debug)]
+pub struct NoRoom {
+    pub stored: usize,
+    pub is_store_full: bool,
+}
+
+impl fmt::Display for NoRoom {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.is_store_full {
+            true => "a refused message waits, since the store takes no dead letter now; check the store and its free space",
+            false => "a refused message waits, since its dead letters have no room; send them again or delete them with corqtt ctl dead-letters",
+        })
     }
 }
 

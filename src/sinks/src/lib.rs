@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use corqtt_platform::delivery::{NotAccepted, Reply};
+use corqtt_platform::delivery::{NoRoom, NotAccepted, Reply};
 use corqtt_settings::sinks::{SinkSettings, Target};
 use corqtt_shards::sinks::SinkCopy;
 use jiff::tz::TimeZone;
@@ -44,6 +44,14 @@ pub enum Failure {
     Overloaded(String),
     /// As `NotNow`, with the pause that the server asks for.
     RetryAfter(String, Duration),
+    /// A refused message has to stay. What was accepted can be committed.
+    NoRoom(NoRoom),
+}
+
+impl From<NoRoom> for Failure {
+    fn from(no_room: NoRoom) -> Self {
+        Self::NoRoom(no_room)
+    }
 }
 
 impl From<Failure> for String {
@@ -51,6 +59,7 @@ impl From<Failure> for String {
         match failure {
             Failure::Overtaken => "another broker keeps writing as a sink of this name; give each broker's sink a name of its own".to_owned(),
             Failure::NotNow(why) | Failure::Overloaded(why) | Failure::RetryAfter(why, _) => why,
+            Failure::NoRoom(no_room) => no_room.to_string(),
         }
     }
 }

@@ -5,9 +5,9 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use corqtt_codec::namespace;
-use corqtt_events::dead_letters::{Content, DeadLetter, NewLetter, NoRoom};
+use corqtt_events::dead_letters::{Content, DeadLetter, NewLetter};
 use corqtt_events::delivery::{Pass, Receiver, Sender, Sequence, SessionLoan, SessionReader};
-use corqtt_platform::delivery::{NotAccepted, Reply, SizeLimit};
+use corqtt_platform::delivery::{NoRoom, NotAccepted, Reply, SizeLimit};
 use corqtt_port::kernel::wall_ms;
 use corqtt_settings::sinks::SinkSettings;
 use corqtt_shards::outputs::OutputKind;
@@ -159,11 +159,11 @@ impl<'a> Batches<'a> {
         unwritten.set_aside.extend(&letters);
         self.no_room.set(match sent {
             Ok(()) => stored.err(),
-            Err(Trouble::NoRoom(no_room)) => Some(no_room),
-            Err(Trouble::Database(Failure::Overtaken)) => {
+            Err(Failure::NoRoom(no_room)) => Some(no_room),
+            Err(Failure::Overtaken) => {
                 return batch.roll_back().await.and(Err(Failure::Overtaken));
             }
-            Err(Trouble::Database(failure)) => return Err(failure),
+            Err(failure) => return Err(failure),
         });
 
         let written = batch.commit(&unwritten.set_aside).await?;
@@ -231,18 +231,6 @@ fn remove_all(indices: &mut Vec<usize>, removed: &mut [usize]) {
     indices.retain(|at| removed.binary_search(at).is_err());
 }
 
-/// Why the rest of a batch waits.
-enum Trouble {
-    Database(Failure),
-    NoRoom(NoRoom),
-}
-
-impl From<NoRoom> for Trouble {
-    fn from(no_room: NoRoom) -> Self {
-        Self::NoRoom(no_room)
-    }
-}
-
 struct Database<'a> {
     batch: Batch<'a>,
     copies: &'a [SinkCopy],
@@ -252,15 +240,14 @@ struct Database<'a> {
 }
 
 impl Receiver<usize> for Database<'_> {
-    type Failure = Trouble;
+    type Failure = Failure;
 
     fn source(&self) -> &str {
         self.source
     }
 
-    async fn send(&mut self, batches: &[&[usize]]) -> Vec<Reply<Trouble>> {
-        let reply = self.batch.send(batches).await;
-        vec![reply.map_failure(Trouble::Database)]
+    async fn send(&mut self, batches: &[&[usize]]) -> Vec<Reply<Failure>> {
+        vec![self.batch.send(batches).await]
     }
 
     fn letter(&mut self, index: &usize, reason: String) -> NewLetter {

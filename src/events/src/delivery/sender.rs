@@ -10,14 +10,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use corqtt_platform::backoff::Backoff;
-use corqtt_platform::delivery::{Bisection, NotAccepted, Reply};
+use corqtt_platform::delivery::{Bisection, NoRoom, NotAccepted, Reply};
 use corqtt_port::kernel;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::feed::Lender;
 use super::health::{Health, Problem};
-use crate::dead_letters::{DeadLetters, NewLetter, NoRoom};
+use crate::dead_letters::{DeadLetters, NewLetter};
 
 /// Encodes messages of the type `T`, sends them, and sorts the answers.
 #[expect(async_fn_in_trait, reason = "an output stays on its thread")]

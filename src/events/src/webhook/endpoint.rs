@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use corqtt_platform::delivery::{self, NotAccepted};
+use corqtt_platform::delivery::{self, NoRoom, NotAccepted};
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::locks::lock;
 use corqtt_settings::WebhookSettings;
@@ -19,7 +19,6 @@ use reqwest::{Client, ClientBuilder, Proxy, Response, StatusCode, Url, redirect}
 use tokio::sync::Semaphore;
 
 use super::signature::Secrets;
-use crate::dead_letters::NoRoom;
 
 /// The statuses that blame a request's body (RFC 9110, 15.5). Any other is a failure.
 const REFUSALS: [u16; 3] = [400, 413, 422];

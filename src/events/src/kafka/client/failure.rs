@@ -3,9 +3,9 @@
 
 use std::fmt::Display;
 
+use corqtt_platform::delivery::NoRoom;
 use kafka_protocol::ResponseError;
 
-use crate::dead_letters::NoRoom;
 use crate::delivery::Problem;
 use crate::kafka::metrics::Cause;
 
