@@ -3,20 +3,20 @@
 
 mod batch;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::time::Duration;
 
 use corqtt_events::delivery::{Exporter, Pass, Sender, SessionLoan, SessionReader, feed};
 use corqtt_platform::backoff::Backoff;
-use corqtt_platform::delivery::NotAccepted;
+use corqtt_platform::delivery::{NoRoom, NotAccepted, SizeLimit};
 use corqtt_settings::sinks::SinkSettings;
+use corqtt_shards::outputs::OutputKind;
 use corqtt_sinks::{Failure, Writer};
 use futures_util::future::join;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use self::batch::{Batches, Unwritten};
 use super::letters::Resend;
 use super::order::Order;
 use super::placement::Placement;
@@ -49,7 +49,10 @@ pub(super) async fn run(
         sender: &sender,
         status,
         writer: Mutex::default(),
-        batches: Batches::new(settings, &reader, &sender, status),
+        source: OutputKind::Sink.output(&settings.name),
+        limit: SizeLimit::new(batch::FIRST_BYTES, batch::BYTES_MAX).into(),
+        inherited: SessionLoan::COUNT_MAX.into(),
+        no_room: Cell::default(),
     };
     let mut work = Box::pin(async {
         if opened.await.is_err() {
@@ -106,18 +109,22 @@ struct Sink<'a> {
     status: &'a RefCell<Status>,
     /// Batches and dead letters take turns on one connection, since each commit replaces the progress.
     writer: Mutex<Option<Writer>>,
-    batches: Batches<'a>,
+    /// The sink's name among the sources of dead letters.
+    source: String,
+    limit: RefCell<SizeLimit>,
+    /// The next so many unwritten messages may have been in the last batch of an earlier run, which was not committed.
+    inherited: Cell<usize>,
+    /// Why a refused message of the last batch has had to stay.
+    no_room: Cell<Option<NoRoom>>,
 }
 
 impl Exporter<SessionLoan> for &Sink<'_> {
     fn loan_bytes(&self) -> usize {
-        self.batches.bytes_max()
+        self.bytes_max()
     }
 
     async fn deliver(&mut self, loan: &SessionLoan) {
-        let mut unwritten = Unwritten::all_of(loan);
-        let write = async |writer: &Writer| self.batches.write_all(writer, &mut unwritten).await;
-        self.keep_trying(write).await;
+        self.write_loan(loan).await;
     }
 
     fn probe_after(&self) -> Duration {
@@ -170,7 +177,7 @@ impl Sink<'_> {
 
     async fn serve_resends(&self, resends: &mut mpsc::Receiver<Resend>) {
         while let Some(resend) = resends.recv().await {
-            let write = async |writer: &Writer| self.batches.resend(writer, &resend.letter).await;
+            let write = async |writer: &Writer| self.resend(writer, &resend.letter).await;
             match self.attempt(write).await {
                 Ok(answer) => drop(resend.reply_to.send(answer.map_err(NotAccepted::Refused))),
                 Err(failure) => {
@@ -190,7 +197,7 @@ impl Sink<'_> {
         if !status.is_standing_by() {
             // lets the rate of an idle sink fall
             status.add_traffic(&Counts::default(), &Counts::default());
-            let no_room = self.batches.no_room();
+            let no_room = self.no_room.get();
             status.set_problems(Vec::from_iter(no_room.map(|why| why.to_string())));
         }
     }

@@ -1,31 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A sink's batches: their size, and the database as the [`Receiver`] of their messages.
 
-use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use corqtt_codec::namespace;
 use corqtt_events::dead_letters::{Content, DeadLetter, NewLetter};
-use corqtt_events::delivery::{Pass, Receiver, Sender, Sequence, SessionLoan, SessionReader};
-use corqtt_platform::delivery::{NoRoom, NotAccepted, Reply, SizeLimit};
+use corqtt_events::delivery::{Pass, Receiver, Sequence, SessionLoan};
+use corqtt_platform::delivery::{NotAccepted, Reply};
 use corqtt_port::kernel::wall_ms;
-use corqtt_settings::sinks::SinkSettings;
-use corqtt_shards::outputs::OutputKind;
 use corqtt_shards::sinks::{SinkCopy, Stamped};
 use corqtt_sinks::{Batch, Failure, Writer, Written};
 
-use crate::status::{Counts, Skip, Status};
+use super::Sink;
+use crate::status::{Counts, Skip};
 
 /// A batch begins small and grows while it is quick, so that a slow link costs no timeout.
-const FIRST_BYTES: usize = 64 << 10;
-const BYTES_MAX: usize = 4 << 20;
+pub(super) const FIRST_BYTES: usize = 64 << 10;
+pub(super) const BYTES_MAX: usize = 4 << 20;
 /// How long a size is kept after the server has refused a larger one.
 const TOO_LARGE_HOLD: Duration = Duration::from_secs(300);
 /// How often in a pass a batch may be overtaken before the sink reports it. A former owner does it once.
 const OVERTAKEN_MAX: u32 = 3;
 
 /// The messages of a loan that their session still has, as indices.
-pub(super) struct Unwritten<'a> {
+struct Unwritten<'a> {
     loan: &'a SessionLoan,
     /// They ascend.
     pending: Vec<usize>,
@@ -33,60 +31,23 @@ pub(super) struct Unwritten<'a> {
     set_aside: Vec<usize>,
 }
 
-impl<'a> Unwritten<'a> {
-    pub(super) fn all_of(loan: &'a SessionLoan) -> Self {
-        Self {
-            loan,
-            pending: Vec::from_iter(0..loan.copies.len()),
-            set_aside: Vec::new(),
-        }
-    }
-}
-
-pub(super) struct Batches<'a> {
-    reader: &'a SessionReader,
-    sender: &'a Sender<'a, SessionReader>,
-    /// The sink's name among the sources of dead letters.
-    source: String,
-    timeout: Duration,
-    limit: RefCell<SizeLimit>,
-    /// The next so many unwritten messages may have been in the last batch of an earlier run, which was not committed.
-    inherited: Cell<usize>,
-    status: &'a RefCell<Status>,
-    /// Of the last batch.
-    no_room: Cell<Option<NoRoom>>,
-}
-
-impl<'a> Batches<'a> {
-    pub(super) fn new(
-        settings: &SinkSettings,
-        reader: &'a SessionReader,
-        sender: &'a Sender<'a, SessionReader>,
-        status: &'a RefCell<Status>,
-    ) -> Self {
-        Self {
-            reader,
-            sender,
-            source: OutputKind::Sink.output(&settings.name),
-            timeout: settings.timeout,
-            limit: SizeLimit::new(FIRST_BYTES, BYTES_MAX).into(),
-            inherited: SessionLoan::COUNT_MAX.into(),
-            status,
-            no_room: Cell::default(),
-        }
-    }
-
+impl Sink<'_> {
     pub(super) fn bytes_max(&self) -> usize {
         self.limit.borrow().bytes()
     }
 
-    /// Why a refused message has had to stay.
-    pub(super) const fn no_room(&self) -> Option<NoRoom> {
-        self.no_room.get()
+    pub(super) async fn write_loan(&self, loan: &SessionLoan) {
+        let mut unwritten = Unwritten {
+            loan,
+            pending: Vec::from_iter(0..loan.copies.len()),
+            set_aside: Vec::new(),
+        };
+        let write = async |writer: &Writer| self.write_all(writer, &mut unwritten).await;
+        self.keep_trying(write).await;
     }
 
     /// Writes batches until the loan is done, or a dead letter finds no room.
-    pub(super) async fn write_all(
+    async fn write_all(
         &self,
         writer: &Writer,
         unwritten: &mut Unwritten<'_>,
@@ -143,7 +104,7 @@ impl<'a> Batches<'a> {
             }
             false => (self.sender.advance_unordered(&mut database, &mut sequence)).await,
         };
-        let is_quick = began.elapsed() < self.timeout / 4;
+        let is_quick = began.elapsed() < self.settings.timeout / 4;
         // before the commit, after which these messages count as written
         let stored = self.sender.set_aside(&self.source, [&mut sequence]).await;
         let (batch, mut letters) = (database.batch, database.refused);
