@@ -225,20 +225,14 @@ pub(crate) fn advise(error: Error) -> Failure {
         SqlState::INVALID_COLUMN_REFERENCE => {
             "create a unique index on the columns of postgresql.unique"
         }
-        SqlState::QUERY_CANCELED => {
-            let why = shown(reply.message(), 300);
-            return Failure::Overloaded(format!(
-                "{why}; check the database's load and locks, or raise timeout"
-            ));
-        }
-        // such as of the locks on a transaction's partitions, so a smaller batch may pass
-        SqlState::OUT_OF_MEMORY => {
-            let why = shown(reply.message(), 300);
-            return Failure::Overloaded(format!(
-                "{why}; check the database's memory and max_locks_per_transaction"
-            ));
-        }
+        SqlState::QUERY_CANCELED => "check the database's load and locks, or raise timeout",
+        SqlState::OUT_OF_MEMORY => "check the database's memory and max_locks_per_transaction",
         _ => "check postgresql.url and the database's log",
     };
-    Failure::NotNow(format!("{}; {advice}", shown(reply.message(), 300)))
+    let why = format!("{}; {advice}", shown(reply.message(), 300));
+    match *reply.code() {
+        // the memory may be that of the locks on a transaction's partitions, so a smaller batch may pass
+        SqlState::QUERY_CANCELED | SqlState::OUT_OF_MEMORY => Failure::Overloaded(why),
+        _ => Failure::NotNow(why),
+    }
 }

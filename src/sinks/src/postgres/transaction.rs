@@ -19,16 +19,16 @@ use crate::progress::Progress;
 use crate::{Failure, Written, shown};
 
 pub(crate) struct Transaction<'a> {
-    database: &'a Postgres,
-    copies: &'a [SinkCopy],
-    may_have_letters: bool,
-    layout: Layout,
+    pub(super) database: &'a Postgres,
+    pub(super) copies: &'a [SinkCopy],
+    pub(super) may_have_letters: bool,
+    pub(super) layout: Layout,
     /// Ends within the transaction, so that its named statement stays on one of a pooler's server connections.
     insert: Insert<'a>,
     /// The number of the last batch that was committed.
-    last_batch: u64,
+    pub(super) last_batch: u64,
     /// With the messages of the accepted requests.
-    progress: Progress,
+    pub(super) progress: Progress,
     pub(crate) written: Written,
 }
 
@@ -78,23 +78,15 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) async fn send(&mut self, batch: &[usize]) -> Result<Reply<Failure>, Failure> {
-        let (database, progress) = (self.database, self.progress.clone());
-        let mut rows = Rows::new(
-            (
-                &self.layout,
-                &database.selection,
-                database.tenant.as_deref(),
-            ),
-            (self.copies, batch, self.may_have_letters),
-            (progress, self.last_batch + 1),
-        );
+        let (database, mut rows) = (self.database, Rows::new(self, batch));
         let request = self.insert.send(iter::from_fn(|| rows.next_chunk()));
         let error = match database.connection.wait(request).await? {
             Ok(stored) => {
-                let sent = rows.encoded.sent_count();
+                let (progress, encoded) = (rows.progress, rows.encoded);
+                let sent = encoded.sent_count();
                 let ignored = stored.map_or(0, |stored| sent.saturating_sub(stored));
-                self.progress = rows.progress;
-                return Ok(rows.encoded.accepted(0, ignored, &mut self.written));
+                self.progress = progress;
+                return Ok(encoded.accepted(0, ignored, &mut self.written));
             }
             Err(error) => error,
         };
@@ -109,13 +101,14 @@ impl<'a> Transaction<'a> {
             let advice = "create that partition, or a default one";
             return Err(Failure::NotNow(format!("{why}; {advice}")));
         }
+        let encoded = rows.encoded;
         // a limit is reached at some line, which need not be the one at fault
         let is_too_large = is_over_limit(reply) && !is_alone;
         self.written.is_too_large |= is_too_large;
         let line = line_of(reply).filter(|_| database.selection.each.is_none() && !is_too_large);
         let named = line.and_then(|line| line.checked_sub(1));
         self.undo_request().await?;
-        Ok(rows.encoded.refused(0, why, named))
+        Ok(encoded.refused(0, why, named))
     }
 
     /// A unique index also refuses the rows that a former owner has just committed.
