@@ -2,7 +2,7 @@
 //! Turns a PUBLISH from one broker into the message for the other: its topic, and the brokers that it has passed.
 
 use bytes::Bytes;
-use corqtt_codec::{Message, PropertiesBuf, Publish, PublishProperties, TopicName};
+use corqtt_codec::{Message, PropertiesBuf, Publish, PublishProperties};
 use corqtt_settings::bridges::Rule;
 use corqtt_shards::VIA_PROPERTY;
 
@@ -35,27 +35,21 @@ impl Mapping {
 
     pub(super) fn apply(&self, publish: &Publish<'_>, now_ms: u64) -> Result<Message, Skip> {
         let topic = publish.topic.ok_or(Skip::InvalidTopic)?;
-        self.convert(publish, self.map(topic)?, now_ms)
+        let parts = Rule::map(&self.rules, topic).ok_or(Skip::NoRule)?;
+        self.convert(publish, parts, now_ms)
     }
 
-    /// As [`Self::apply`], but the topic stays.
-    pub(super) fn apply_without_rule(
-        &self,
-        publish: &Publish<'_>,
-        now_ms: u64,
-    ) -> Result<Message, Skip> {
-        let topic = publish.topic.ok_or(Skip::InvalidTopic)?;
-        self.convert(publish, ["", topic.as_str()], now_ms)
-    }
-
-    fn convert(
+    /// As [`Self::apply`], with the `parts` of the topic for the other broker.
+    pub(super) fn convert(
         &self,
         publish: &Publish<'_>,
         parts: [&str; 2],
         now_ms: u64,
     ) -> Result<Message, Skip> {
         let properties = publish.properties.forwarded();
-        self.check_source(&properties)?;
+        if (self.source.as_ref()).is_some_and(|source| has_passed(&properties, source)) {
+            return Err(Skip::Loop);
+        }
         Ok(Message {
             topic: parts.into_iter().collect(),
             qos: publish.qos,
@@ -67,18 +61,6 @@ impl Mapping {
                 .map(|secs| now_ms + u64::from(secs) * 1000),
             payload: Bytes::copy_from_slice(publish.payload),
         })
-    }
-
-    /// The parts of the topic for the other broker.
-    fn map<'a>(&'a self, topic: TopicName<'a>) -> Result<[&'a str; 2], Skip> {
-        Rule::map(&self.rules, topic).ok_or(Skip::NoRule)
-    }
-
-    fn check_source(&self, properties: &[u8]) -> Result<(), Skip> {
-        match &self.source {
-            Some(source) if has_passed(properties, source) => Err(Skip::Loop),
-            _ => Ok(()),
-        }
     }
 
     /// Whether a message from [`Self::apply`] had passed a broker before it came to its source.

@@ -263,9 +263,9 @@ impl<R> Direction<R> {
         now_ms: u64,
     ) {
         let (qos, id, dup) = (publish.qos, publish.packet_id, publish.dup);
-        match id {
-            Some(id) if matches!(message, Err(Skip::NoRule)) && is_owed() => {
-                let message = self.mapping.apply_without_rule(publish, now_ms);
+        match id.zip(publish.topic) {
+            Some((id, topic)) if matches!(message, Err(Skip::NoRule)) && is_owed() => {
+                let message = self.mapping.convert(publish, ["", topic.as_str()], now_ms);
                 self.flow.handle_orphan(qos, id, dup, message);
             }
             _ => self.flow.handle_publish(qos, id, dup, message, now_ms),
