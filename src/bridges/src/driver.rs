@@ -209,7 +209,7 @@ impl<'a> Driver<'a> {
             Lost::Local(why) => return Err(why),
             Lost::Remote { why, blame } => (why, blame),
             Lost::TakenOver(why) => {
-                self.rivalry.note_takeover();
+                self.rivalry.takeovers.extend();
                 if self.rivalry.is_lost() {
                     return Err(
                         "a copy of this site has its client id, so it takes a new one".to_owned(),

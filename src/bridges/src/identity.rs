@@ -2,23 +2,21 @@
 //! The client id of a bridge whose settings name none. It is recorded in the local session, and so follows the queue.
 
 use std::fs::read_to_string;
-use std::time::{Duration, Instant};
 
 use corqtt_codec::QoS;
 use corqtt_settings::Settings;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::{GENERATED_ID_RECORD, NAMED_ID_RECORD};
 
+use super::pacing::Streak;
 use super::short_hash;
 
 /// Containers often lack the first.
 const MACHINE_FILES: [&str; 2] = ["/etc/machine-id", "/proc/sys/kernel/random/boot_id"];
 
 /// After so many takeovers a site gives up its id. A copy does so before the site that has generated it.
-const TAKEOVERS_OF_COPY: u8 = 2;
-const TAKEOVERS_OF_ORIGINAL: u8 = 4;
-/// Takeovers that lie further apart are no rivalry.
-const TAKEOVER_SPAN: Duration = Duration::from_secs(60);
+const TAKEOVERS_OF_COPY: u32 = 2;
+const TAKEOVERS_OF_ORIGINAL: u32 = 4;
 
 /// What tells a single broker from all others, also after a restart. `stored_seed` is the random number of its store. The name
 /// and the machine tell apart sites that were made from one disk image.
@@ -86,12 +84,11 @@ impl Identity {
 }
 
 /// Notices that a running copy of this site has its generated id. A site that was restored or moved has no such rival.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Rivalry {
     /// `None`: the id stays.
-    takeovers_max: Option<u8>,
-    takeovers: u8,
-    last: Option<Instant>,
+    takeovers_max: Option<u32>,
+    pub(super) takeovers: Streak,
 }
 
 impl Rivalry {
@@ -110,18 +107,12 @@ impl Rivalry {
         });
         Self {
             takeovers_max,
-            ..Self::default()
+            takeovers: Streak::default(),
         }
-    }
-
-    pub(super) fn note_takeover(&mut self) {
-        let last = self.last.replace(Instant::now());
-        let is_recent = last.is_some_and(|at| at.elapsed() < TAKEOVER_SPAN);
-        self.takeovers = if is_recent { self.takeovers } else { 0 }.saturating_add(1);
     }
 
     /// Whether the bridge has to take a new id.
     pub(super) fn is_lost(&self) -> bool {
-        self.takeovers_max.is_some_and(|max| self.takeovers >= max)
+        self.takeovers.count() >= self.takeovers_max.unwrap_or(u32::MAX)
     }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How fast a bridge sends and retries.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corqtt_platform::backoff::Backoff;
 
@@ -12,6 +12,8 @@ pub(super) const BACKOFF: Backoff = Backoff {
 };
 /// A late timer may make up for this much time.
 const CATCH_UP_MS: u64 = 20;
+/// Events that lie further apart are no [`Streak`].
+const STREAK_SPAN: Duration = Duration::from_secs(60);
 const NS_PER_MS: u64 = 1_000_000;
 
 /// Spaces messages evenly, by their number and their size. The default has no limit.
@@ -41,5 +43,23 @@ impl Rate {
             self.next_ns = now_ms * NS_PER_MS;
         }
         self.next_ns += self.message_ns.max(bytes as u64 * self.byte_ns);
+    }
+}
+
+/// Counts events that follow each other closely.
+#[derive(Debug, Default)]
+pub(super) struct Streak {
+    count: u32,
+    last: Option<Instant>,
+}
+
+impl Streak {
+    pub(super) fn count(&self) -> u32 {
+        let is_recent = self.last.is_some_and(|at| at.elapsed() < STREAK_SPAN);
+        if is_recent { self.count } else { 0 }
+    }
+
+    pub(super) fn extend(&mut self) {
+        (self.count, self.last) = (self.count().saturating_add(1), Some(Instant::now()));
     }
 }

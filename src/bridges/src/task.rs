@@ -21,6 +21,7 @@ use super::identity::{Identity, Rivalry};
 use super::letters::Resend;
 use super::local::Local;
 use super::order::Order;
+use super::pacing::Streak;
 use super::placement::Placement;
 use super::relay::{LeftOpen, Relay};
 use super::status::Status;
@@ -35,8 +36,6 @@ const AFTER_CONTENTION: Backoff = Backoff {
     min: Duration::from_secs(2),
     max: Duration::from_secs(16),
 };
-/// Attempts that lie further apart are no contention.
-const CONTENTION_SPAN: Duration = Duration::from_secs(60);
 
 pub(super) struct Task {
     pub(super) host: Arc<Host>,
@@ -51,34 +50,10 @@ pub(super) struct Task {
     pub(super) ceded: Option<Identity>,
 }
 
-/// This node's recent attempts to open the session.
-#[derive(Default)]
-struct Attempts {
-    count: u32,
-    last: Option<Instant>,
-}
-
-impl Attempts {
-    fn recent(&self) -> u32 {
-        self.last
-            .filter(|at| at.elapsed() < CONTENTION_SPAN)
-            .map_or(0, |_| self.count)
-    }
-
-    fn increment(&mut self) {
-        (self.count, self.last) = (self.recent().saturating_add(1), Some(Instant::now()));
-    }
-
-    fn extra_delay(&self) -> Duration {
-        self.recent()
-            .checked_sub(1)
-            .map_or(Duration::ZERO, |earlier| AFTER_CONTENTION.pause(earlier))
-    }
-}
-
 impl Task {
     pub(super) async fn run(mut self) {
-        let (mut vacant_since, mut attempts) = (None, Attempts::default());
+        // the attempts are those of this node to open the session
+        let (mut vacant_since, mut attempts) = (None, Streak::default());
         loop {
             let order = self.orders.borrow_and_update().clone();
             let Some(client_id) = order.local_id() else {
@@ -105,11 +80,13 @@ impl Task {
                 }
                 (Some(broker_id), Some(mut delay)) => {
                     // the holder needs no hand-over
-                    if !delay.is_zero() {
-                        delay += attempts.extra_delay();
+                    if !delay.is_zero()
+                        && let Some(earlier) = attempts.count().checked_sub(1)
+                    {
+                        delay += AFTER_CONTENTION.pause(earlier);
                     }
                     if vacant_since.get_or_insert_with(Instant::now).elapsed() >= delay {
-                        attempts.increment();
+                        attempts.extend();
                         pause = self.serve(order, placement, broker_id).await;
                         vacant_since = None;
                     }
