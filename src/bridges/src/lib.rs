@@ -191,7 +191,8 @@ impl MqttBridges {
     }
 
     fn run(&self, wanted: &Wanted) -> Option<Outcome> {
-        let captures: Arc<[_]> = SinkSettings::captures(&wanted.sinks.items).into();
+        let sinks = wanted.orders().filter_map(Order::sink);
+        let captures: Arc<[_]> = SinkSettings::captures(sinks.map(|sink| &**sink)).into();
         for shard in &self.host.probes {
             shard.push(Probe::Bridge(BridgeRequest::Sinks(captures.clone())));
         }
@@ -335,22 +336,17 @@ impl MqttBridges {
 
     /// The settings with which a sink runs.
     pub fn sink(&self, name: &str) -> Option<Arc<SinkSettings>> {
-        self.all()
-            .iter()
-            .find_map(|task| match &*task.orders.borrow() {
-                Order::RunSink(sink) if sink.name == name => Some(sink.clone()),
-                _ => None,
-            })
+        let by_id = lock(&self.by_id);
+        let task = by_id.get(&*SessionKind::Sink.id(name))?;
+        task.orders.borrow().sink().cloned()
     }
 
     /// Returns the bridges that have got an order.
     fn apply(&self, wanted: &Wanted) -> anyhow::Result<Vec<Bridge>> {
-        let (bridges, sinks) = (wanted.bridges.items.iter(), wanted.sinks.items.iter());
-        let bridges = bridges.map(|bridge| (bridge.local_id(), Order::Run(bridge.clone().into())));
-        let sinks = sinks.map(|sink| (sink.local_id(), Order::RunSink(sink.clone().into())));
-        let (wanted, mut by_id): (BTreeMap<_, _>, _) =
-            (bridges.chain(sinks).collect(), lock(&self.by_id));
-        for (client_id, order) in &wanted {
+        let with_id = |order| Some((Order::local_id(order)?, order));
+        let wanted = BTreeMap::from_iter(wanted.orders().filter_map(with_id));
+        let mut by_id = lock(&self.by_id);
+        for (client_id, &order) in &wanted {
             if let Some(bridge) = by_id.get(client_id) {
                 bridge.order(order.clone());
                 continue;

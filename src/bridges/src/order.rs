@@ -27,6 +27,13 @@ impl Order {
         }
     }
 
+    pub(super) const fn sink(&self) -> Option<&Arc<SinkSettings>> {
+        match self {
+            Self::RunSink(settings) => Some(settings),
+            _ => None,
+        }
+    }
+
     /// Why this order ends what has run so far.
     pub(super) const fn cause(&self) -> &'static str {
         match self {

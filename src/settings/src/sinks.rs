@@ -129,12 +129,12 @@ impl SinkSettings {
     }
 
     /// What the shards need to know of these sinks.
-    pub fn captures(sinks: &[Self]) -> Vec<Capture> {
+    pub fn captures<'a>(sinks: impl IntoIterator<Item = &'a Self>) -> Vec<Capture> {
         let capture = |sink: &Self| {
             let capture = Capture::new(&sink.local_id(), &sink.qualified_filters())?;
             Some(capture.reading_username(sink.reads(&Source::Username)))
         };
-        sinks.iter().filter_map(capture).collect()
+        sinks.into_iter().filter_map(capture).collect()
     }
 
     fn reads(&self, source: &Source) -> bool {
