@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 use std::num::NonZeroU16;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use corqtt_codec::packet_type::{PUBACK, PUBCOMP, PUBREC};
@@ -152,10 +151,8 @@ impl Dialer {
             };
             match handshake::perform(&mut link, connect).await {
                 Ok(accepted) => {
-                    let levels_max =
-                        Some(self.host.topic_levels_max.load(Relaxed)).filter(|max| *max > 0);
                     let limits = Limits {
-                        levels_max,
+                        levels_max: self.host.levels_max(),
                         ..accepted.limits
                     };
                     return Ok((link, limits));

@@ -353,10 +353,7 @@ impl Flow {
         reason: ReasonCode,
         now_ms: u64,
     ) -> Option<Message> {
-        let at = self
-            .begun
-            .iter()
-            .position(|entry| entry.id == id && entry.step == Step::Sent(kind))?;
+        let at = self.answered(kind, id)?;
         self.count_answer(kind);
         let entry = &mut self.begun[at];
         // some brokers answer a repeated QoS 2 message with this code
@@ -395,10 +392,7 @@ impl Flow {
         now_ms: u64,
     ) {
         let reason = ReasonCode::QUOTA_EXCEEDED;
-        let at = self
-            .begun
-            .iter()
-            .position(|entry| entry.id == id && entry.step == Step::Sent(kind));
+        let at = self.answered(kind, id);
         match at.filter(|at| is_at_own_quota(&self.begun[*at].message)) {
             Some(at) => {
                 self.count_answer(kind);
@@ -408,6 +402,12 @@ impl Flow {
             }
             None => drop(self.handle_ack(kind, id, reason, now_ms)),
         }
+    }
+
+    /// The index in `begun` of the message that waits for this acknowledgement.
+    fn answered(&self, kind: u8, id: PacketId) -> Option<usize> {
+        let mut begun = self.begun.iter();
+        begun.position(|entry| entry.id == id && entry.step == Step::Sent(kind))
     }
 
     /// Sends a message again after a pause, for which the later ones wait too.

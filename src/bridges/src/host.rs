@@ -2,7 +2,7 @@
 //! What bridges need of their node.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[cfg(feature = "full")]
 use corqtt_cluster::{Proposer, ProtocolLevel};
@@ -27,6 +27,10 @@ pub struct Host {
 impl Host {
     pub(super) fn shard_of(&self, client_id: &str) -> Sender<Probe> {
         self.probes[(self.owner)(client_id)].clone()
+    }
+
+    pub(super) fn levels_max(&self) -> Option<usize> {
+        Some(self.topic_levels_max.load(Ordering::Relaxed)).filter(|max| *max > 0)
     }
 
     /// Whether each node that may get a bridge's session knows a retry in it.

@@ -11,7 +11,6 @@ mod session;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use corqtt_codec::PacketId;
@@ -122,8 +121,7 @@ impl<'a> Relay<'a> {
         mut left_open: LeftOpen,
     ) -> Self {
         left_open.resize(settings.endpoints.len(), BTreeSet::new());
-        local.limits.levels_max =
-            Some(host.topic_levels_max.load(Ordering::Relaxed)).filter(|max| *max > 0);
+        local.limits.levels_max = host.levels_max();
         let mut relay = Self {
             outbound: Direction {
                 mapping: Mapping::new(settings.outbound.clone()),

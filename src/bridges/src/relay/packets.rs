@@ -89,18 +89,15 @@ impl Relay<'_> {
                         remote.acknowledge(PUBCOMP, id);
                     }
                 }
-                Incoming::Ack(kind, id, ReasonCode::QUOTA_EXCEEDED) => {
-                    inbound.flow.handle_quota_exceeded(
-                        kind,
-                        id,
-                        |message| letters.is_for_full_tenant(message),
-                        now_ms,
-                    );
-                    acknowledge_inbound(&mut inbound.flow, remote);
-                }
                 Incoming::Ack(kind, id, reason) => {
-                    inbound.flow.handle_ack(kind, id, reason, now_ms);
-                    acknowledge_inbound(&mut inbound.flow, remote);
+                    let flow = &mut inbound.flow;
+                    if reason == ReasonCode::QUOTA_EXCEEDED {
+                        let is_at_own_quota = |message: &_| letters.is_for_full_tenant(message);
+                        flow.handle_quota_exceeded(kind, id, is_at_own_quota, now_ms);
+                    } else {
+                        flow.handle_ack(kind, id, reason, now_ms);
+                    }
+                    acknowledge_inbound(flow, remote);
                 }
                 Incoming::Other(packet) => match *packet {
                     Packet::SubAck(_) | Packet::UnsubAck(_) => local.changes_open -= 1,
