@@ -8,7 +8,7 @@ use corqtt_session::QueueFull;
 
 use super::directory::Layout;
 use super::letter::{List, source_of_group};
-use super::output::{Output, OutputKind};
+use super::output::{Output, OutputKind, UNLIMITED};
 
 /// The common room if nothing has given it a limit.
 const COMMON_BYTES: u64 = 64 << 20;
@@ -27,25 +27,19 @@ pub struct LetterRoom {
 }
 
 impl LetterRoom {
-    /// The rooms of the `outputs` that have a share, and last the common one. `letters` is the output that stores them all.
-    pub(super) fn all<'a>(
-        outputs: impl Iterator<Item = &'a Arc<Output>>,
-        letters: &'a Arc<Output>,
-    ) -> Vec<Self> {
-        let owners = outputs.filter(|output| output.has_share());
-        let mut rooms = Vec::from_iter(owners.chain([letters]).map(Self::empty));
+    /// Adds each list to its room. `letters` is the output that stores them all, and its own room is the last.
+    pub(super) fn fill(rooms: &mut [Self], letters: &Output) {
         letters.with_lanes(Layout::List, |lanes| {
             for (lane, spools) in lanes {
                 let bytes = spools.iter().map(|spool| spool.size.bytes).sum();
-                let at = Self::position(&rooms, &lane.name);
+                let at = Self::position(rooms, &lane.name);
                 rooms[at].lists.push((lane.name.clone(), bytes));
                 rooms[at].bytes += bytes;
             }
         });
-        rooms
     }
 
-    /// Where a list belongs among the rooms of [`Self::all`].
+    /// Where a list belongs among all rooms, of which the common one is the last.
     #[must_use]
     pub fn position(rooms: &[Self], list: &str) -> usize {
         let list = List::of(list);
@@ -73,7 +67,7 @@ impl LetterRoom {
         self.bytes as f64 / self.bytes_max.max(1) as f64
     }
 
-    fn empty(output: &Arc<Output>) -> Self {
+    pub(super) fn empty(output: &Arc<Output>, bytes_max: u64) -> Self {
         let source = match group_of(output) {
             Some(filter) => {
                 source_of_group(TopicFilter::trusted(filter).group().unwrap_or_default())
@@ -81,7 +75,10 @@ impl LetterRoom {
             None => output.name().to_string(),
         };
         Self {
-            bytes_max: output.letter_bytes_max().unwrap_or(COMMON_BYTES),
+            bytes_max: match bytes_max {
+                UNLIMITED.. => COMMON_BYTES,
+                _ => bytes_max,
+            },
             output: output.clone(),
             lists: Vec::new(),
             bytes: 0,

@@ -119,7 +119,6 @@ pub struct Output {
     count: AtomicU64,
     bytes_max: AtomicU64,
     count_max: AtomicU64,
-    letter_bytes_max: AtomicU64,
     /// A [`QueueFull`].
     queue_full: AtomicU8,
     is_stored: AtomicBool,
@@ -150,7 +149,6 @@ impl Output {
             count: 0.into(),
             bytes_max: UNLIMITED.into(),
             count_max: 0.into(),
-            letter_bytes_max: UNLIMITED.into(),
             queue_full: (QueueFull::Reject as u8).into(),
             is_stored: false.into(),
             is_limited_by_share: false.into(),
@@ -219,15 +217,6 @@ impl Output {
     pub(super) fn has_share(&self) -> bool {
         !matches!(self.kind, OutputKind::DeadLetters | OutputKind::Events)
             && lock(&self.terms).is_some()
-    }
-
-    /// The limit of its [`super::LetterRoom`]; `None` before the room is divided.
-    pub(super) fn letter_bytes_max(&self) -> Option<u64> {
-        Some(self.letter_bytes_max.load(Relaxed)).filter(|bytes| *bytes < UNLIMITED)
-    }
-
-    pub(super) fn set_letter_bytes_max(&self, bytes: u64) {
-        self.letter_bytes_max.store(bytes, Relaxed);
     }
 
     /// How much of its limit the output uses: 1 when it is full.

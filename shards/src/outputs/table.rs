@@ -174,7 +174,7 @@ impl Outputs {
 
     fn divide(&self, state: &mut State) {
         (state.by_name).retain(|_, output| Arc::strong_count(output) > 1 || is_present(output));
-        let letters = state.divide_letter_room();
+        let letters = state.letter_rooms();
         let shares = letters.len() as u64 - 1;
         let (mut reserved, mut has_refusing) = (0, false);
         for output in state.by_name.values() {
@@ -219,23 +219,18 @@ impl State {
             .clone()
     }
 
+    /// The letters of an output take up to half of its share. Without shares, they get the limit of the common room.
     fn letter_rooms(&mut self) -> Vec<LetterRoom> {
-        let letters = self.get(OutputKind::DeadLetters.name());
-        LetterRoom::all(self.by_name.values(), &letters)
-    }
-
-    /// Gives the dead letters of each output their limit. Without a share, that is the limit of the common room.
-    fn divide_letter_room(&mut self) -> Vec<LetterRoom> {
         let letters = self.get(OutputKind::DeadLetters.name());
         let terms = letters.terms().unwrap_or_default();
         let common = self.room.bounds(&terms, letters.kind(), DEAD_LETTERS_PART);
-        letters.set_letter_bytes_max(common.bytes);
         let owners = Vec::from_iter(self.by_name.values().filter(|output| output.has_share()));
         let share = self.room.share(OUTPUTS_PART * owners.len().max(1) as u64);
-        for output in owners {
-            output.set_letter_bytes_max(share.map_or(common.bytes, |share| share / 2));
-        }
-        self.letter_rooms()
+        let bytes_max = share.map_or(common.bytes, |share| share / 2);
+        let mut rooms = Vec::from_iter(owners.iter().map(|own| LetterRoom::empty(own, bytes_max)));
+        rooms.push(LetterRoom::empty(&letters, common.bytes));
+        LetterRoom::fill(&mut rooms, &letters);
+        rooms
     }
 }
 
