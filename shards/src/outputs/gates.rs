@@ -64,12 +64,7 @@ impl Gates {
 
     /// Whether the sink with this topic of copies has no room for a message that cannot be refused, which is then counted.
     pub(crate) fn drop_copy(&self, queue_topic: &str, topic: TopicName<'_>) -> bool {
-        let tenant = namespace::split_topic(topic.as_str()).0;
-        let mut gates = self.0.iter();
-        let tight = gates.find(|gate| {
-            gate.queue_topic.as_deref() == Some(queue_topic)
-                && gate.output.level(tenant, 0) > Level::Open
-        });
-        tight.inspect(|gate| gate.output.count_dropped(1)).is_some()
+        let is_its = |gate: &&Gate| gate.queue_topic.as_deref() == Some(queue_topic);
+        (self.0.iter().find(is_its)).is_some_and(|gate| gate.output.sheds(topic.as_str()))
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, Mutex};
 
+use corqtt_codec::namespace;
 use corqtt_port::locks::lock;
 use corqtt_session::{QueueFull, SessionKind};
 
@@ -322,6 +323,15 @@ impl Output {
             true => own.max(lock(&self.remote).level(tenant)),
             false => own,
         }
+    }
+
+    /// Whether it has no room for a message on this topic that nobody can refuse or repeat, which is then counted.
+    pub(crate) fn sheds(&self, topic: &str) -> bool {
+        let is_tight = self.level(namespace::split_topic(topic).0, 0) > Level::Open;
+        if is_tight {
+            self.count_dropped(1);
+        }
+        is_tight
     }
 
     /// Notes that a tenant's message of `bytes` joins the queue.

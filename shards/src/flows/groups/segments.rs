@@ -137,7 +137,7 @@ impl Shard {
     }
 
     /// An id that belongs to this shard.
-    pub(super) fn draw_id(&mut self, id_of: impl Fn(u64) -> String) -> Arc<str> {
+    pub(crate) fn draw_id(&mut self, id_of: impl Fn(u64) -> String) -> Arc<str> {
         loop {
             let id = id_of(self.router.random());
             if self.shard_of(&id) == u64::from(self.me.0) {

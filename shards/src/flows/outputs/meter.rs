@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Keeps the node's table of outputs true for this shard's sessions, and gives those sessions their limits.
 
-use corqtt_codec::{MessageRef, TopicFilter, namespace};
+use corqtt_codec::{MessageRef, TopicFilter};
 use corqtt_session::{QueueFull, SessionKind};
 
 use crate::outputs::gates::Gates;
-use crate::outputs::{Level, OutputKind, Room, Terms};
+use crate::outputs::{OutputKind, Room, Terms};
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -133,13 +133,8 @@ impl Shard {
 
     /// Whether the session's output has no room for a message that nobody can refuse or repeat, which is then counted.
     pub(crate) fn output_drops(&mut self, session: SessionSlot, topic: &str) -> bool {
-        let output = self
-            .outputs
-            .output_of(session)
-            .filter(|output| output.refuses());
-        let tight =
-            output.filter(|output| output.level(namespace::split_topic(topic).0, 0) > Level::Open);
-        tight.inspect(|output| output.count_dropped(1)).is_some()
+        let output = self.outputs.output_of(session);
+        output.is_some_and(|output| output.refuses() && output.sheds(topic))
     }
 
     /// Tells the table of the queues that have changed.

@@ -180,12 +180,7 @@ impl Shard {
     #[cold]
     fn create_spool(&mut self, output: &Output, lane: &Lane, intake: Intake) -> SessionSlot {
         let stamp = self.node.outputs().next_stamp(self.now.wall_ms);
-        let client_id = loop {
-            let id = lane.spool_id(output.name(), stamp, self.router.random() as u32);
-            if self.shard_of(&id) == u64::from(self.me.0) {
-                break Arc::<str>::from(id);
-            }
-        };
+        let client_id = self.draw_id(|random| lane.spool_id(output.name(), stamp, random as u32));
         // what only this process can use does not move to another node
         let is_persistent = output.kind() != OutputKind::Events;
         let expiry_secs = if is_persistent { u32::MAX } else { 0 };
@@ -304,7 +299,8 @@ impl Shard {
 
     /// Repeats the claims, reads the oldest chunks, and ends the spools that are of no further use.
     pub(crate) fn tend_spools(&mut self) {
-        for session in Vec::from_iter(self.outputs.unclaimed()) {
+        let unclaimed = Vec::from_iter(self.outputs.unclaimed());
+        for &session in &unclaimed {
             let client_id = self.sessions[session].client_id();
             self.claim_without_client(&client_id);
         }
@@ -326,10 +322,7 @@ impl Shard {
             } else if is_idle
                 && may_end
                 && !self.hand_overs.is_moving(session)
-                && !self
-                    .outputs
-                    .unclaimed()
-                    .any(|unclaimed| unclaimed == session)
+                && !unclaimed.contains(&session)
             {
                 self.end_unwanted_session(session);
             }
