@@ -25,23 +25,15 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// `filters` are valid, and qualified where they are a tenant's. `None`: the client id is not a sink's.
+    /// `filters` are valid, and qualified where they are a tenant's. `None`: the client id is not a sink's. Stamps have the
+    /// publisher's user name only while a sink reads it.
     #[must_use]
-    pub fn new(client_id: &str, filters: &[String]) -> Option<Self> {
+    pub fn new(client_id: &str, filters: &[String], reads_username: bool) -> Option<Self> {
         Some(Self {
             topic: queue_topic(client_id)?.into(),
             filters: FilterSet::new(filters).into(),
-            reads_username: false,
-        })
-    }
-
-    /// Stamps have the publisher's user name only while a sink reads it.
-    #[must_use]
-    pub fn reading_username(self, reads_username: bool) -> Self {
-        Self {
             reads_username,
-            ..self
-        }
+        })
     }
 
     fn selects(&self, topic: TopicName<'_>) -> bool {

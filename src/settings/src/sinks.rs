@@ -131,8 +131,8 @@ impl SinkSettings {
     /// What the shards need to know of these sinks.
     pub fn captures<'a>(sinks: impl IntoIterator<Item = &'a Self>) -> Vec<Capture> {
         let capture = |sink: &Self| {
-            let capture = Capture::new(&sink.local_id(), &sink.qualified_filters())?;
-            Some(capture.reading_username(sink.reads(&Source::Username)))
+            let reads_username = sink.reads(&Source::Username);
+            Capture::new(&sink.local_id(), &sink.qualified_filters(), reads_username)
         };
         sinks.into_iter().filter_map(capture).collect()
     }
