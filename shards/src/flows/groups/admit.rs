@@ -209,8 +209,8 @@ impl Shard {
                 0 => Kind::Head,
                 _ => Kind::Inherited,
             };
-            let place = (kind, transfer.is_persistent);
-            self.enqueue_in(&mut group, place, record, outgoing, routed);
+            let at = self.segment_for(&mut group, (kind, transfer.is_persistent));
+            self.append_to_segment(&mut group, at, record, outgoing, routed);
         }
         self.groups.put(group);
         true

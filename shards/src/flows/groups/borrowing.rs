@@ -309,7 +309,8 @@ impl Shard {
             Some(lent) if record == loan.record => self.settle(lent, true),
             Some(lent) => {
                 self.groups.handle_settled(lent.segment, false);
-                self.move_within_shard(group, &lent, (Kind::Head, true), record);
+                let at = self.segment_for(group, (Kind::Head, true));
+                self.move_within_shard(group, at, &lent, record);
             }
             None => {}
         }

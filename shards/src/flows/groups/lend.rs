@@ -366,20 +366,33 @@ impl Shard {
             declined_secs,
             ..waiting.record
         };
-        self.move_within_shard(group, &lent, (Kind::Declined, is_persistent), record);
+        let at = self.segment_for(group, (Kind::Declined, is_persistent));
+        self.move_within_shard(group, at, &lent, record);
     }
 
+    /// Moves a job to the segment with this index.
     pub(super) fn move_within_shard(
         &mut self,
         group: &mut Group,
+        at: usize,
         lent: &Lent,
-        place: (Kind, bool),
         record: JobRecord,
     ) {
-        let (mut frame, mut routed) = (Frame::default(), self.routed_as_transfer());
-        let mut outgoing = self.outgoing_of(&lent.message.message, &mut frame);
-        self.enqueue_in(group, place, record, &mut outgoing, &mut routed);
+        self.append_moved(group, at, &lent.message.message, record);
         self.remove_moved(lent);
+    }
+
+    /// As [`Self::append_to_segment`], for a job that only changes its place.
+    pub(super) fn append_moved(
+        &mut self,
+        group: &mut Group,
+        at: usize,
+        job: &Held,
+        record: JobRecord,
+    ) -> Option<SessionSlot> {
+        let (mut frame, mut routed) = (Frame::default(), self.routed_as_transfer());
+        let mut outgoing = self.outgoing_of(job, &mut frame);
+        self.append_to_segment(group, at, record, &mut outgoing, &mut routed)
     }
 }
 

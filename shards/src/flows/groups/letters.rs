@@ -73,15 +73,10 @@ impl Shard {
             is_copy: false,
             ..self.record_of_copy(job)
         };
-        let (mut frame, mut routed) = (Frame::default(), self.routed_as_transfer());
-        let mut outgoing = self.outgoing_of(&job.message, &mut frame);
-        self.enqueue(
-            filter,
-            (Kind::Refused, true),
-            record,
-            &mut outgoing,
-            &mut routed,
-        );
+        let mut group = self.groups.take(filter);
+        let at = self.segment_for(&mut group, (Kind::Refused, true));
+        self.append_moved(&mut group, at, &job.message, record);
+        self.groups.put(group);
         match self.persistence.has_store() && job.receipt != Receipt::default() {
             true => self.persistence.wait(Waiter::Receipt(job.receipt)),
             false => self.receipt_done(job.receipt),

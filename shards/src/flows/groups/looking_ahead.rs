@@ -4,7 +4,7 @@
 //! A stored range can skip no row, so such a job first moves to the front segment.
 
 use corqtt_port::paging::{Page, QueueName, Read};
-use corqtt_session::{Frame, LOOK_AHEAD_MESSAGES, StoredRange};
+use corqtt_session::{LOOK_AHEAD_MESSAGES, StoredRange};
 
 use super::dispatch::Pass;
 use super::lend::Waiting;
@@ -92,9 +92,7 @@ impl Shard {
             self.front_of(group, owner),
             Job::of_entry(held.as_ref(), ids).record,
         );
-        let (mut frame, mut routed) = (Frame::default(), self.routed_as_transfer());
-        let mut outgoing = self.outgoing_of(&held, &mut frame);
-        let front = self.append_to_segment(group, at, record, &mut outgoing, &mut routed);
+        let front = self.append_moved(group, at, &held, record);
         let state = &mut self.sessions[home].session;
         state.remove(seq, held.as_ref().size() + size_of_val(ids), false);
         owner.look_ahead.handle_removed(state.gaps());

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The shard with an ordered group's home lends the jobs to the members of their buckets.
 
-use corqtt_session::{Frame, LOOK_AHEAD_MESSAGES};
+use corqtt_session::LOOK_AHEAD_MESSAGES;
 use corqtt_topics::{Strategy, StreamSet};
 
 use super::dispatch::Pass;
@@ -176,18 +176,11 @@ impl Shard {
     }
 
     fn append_to_front(&mut self, group: &mut Group, at: usize, lent: &Lent, record: JobRecord) {
-        // its segment has ended with its tenant or its group
-        if self
-            .sessions
-            .find_mut(lent.segment, lent.generation)
-            .is_none()
-        {
-            return;
+        // its segment may have ended with its tenant or its group
+        let segment = self.sessions.find_mut(lent.segment, lent.generation);
+        if segment.is_some() {
+            self.move_within_shard(group, at, lent, record);
         }
-        let (mut frame, mut routed) = (Frame::default(), self.routed_as_transfer());
-        let mut outgoing = self.outgoing_of(&lent.message.message, &mut frame);
-        self.append_to_segment(group, at, record, &mut outgoing, &mut routed);
-        self.remove_moved(lent);
     }
 
     fn lend_jobs(&mut self, group: &mut Group, owner: &mut Owner) -> Pass {

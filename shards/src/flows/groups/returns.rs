@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Gives the messages that a member leaves back to its group's backlog.
 
-use corqtt_session::{DropReason, Frame, Unsent};
+use corqtt_session::{DropReason, Unsent};
 
 use super::admit::may_wait;
 use crate::event_loop::job::FormerOwner;
@@ -144,7 +144,7 @@ impl Shard {
         is_persistent: bool,
     ) {
         let is_ordered = self.is_ordered_group(&group.filter);
-        let (mut frame, mut position) = (Frame::default(), 0);
+        let mut position = 0;
         for job in jobs {
             let mut record = self.record_of_copy(&job);
             if record.ticket > 0 {
@@ -159,10 +159,8 @@ impl Shard {
                 true => Kind::Main,
                 false => Kind::Head,
             };
-            let place = (kind, is_persistent || is_ordered);
-            let mut outgoing = self.outgoing_of(&job.message, &mut frame);
-            let mut routed = self.routed_as_transfer();
-            let segment = self.enqueue_in(group, place, record, &mut outgoing, &mut routed);
+            let at = self.segment_for(group, (kind, is_persistent || is_ordered));
+            let segment = self.append_moved(group, at, &job.message, record);
             // an ordered group needs the same order in memory and in the store
             if let Some(head) = segment.filter(|_| kind == Kind::Head && !is_ordered) {
                 self.sessions[head].session.move_last_to(position);
@@ -193,12 +191,7 @@ impl Shard {
     }
 
     /// Adds a message from the queue of `from` to its group's backlog. Returns false if this shard keeps none for the message.
-    pub(crate) fn add_unsent_to_backlog(
-        &mut self,
-        unsent: &Unsent,
-        from: FormerOwner,
-        frame: &mut Frame,
-    ) -> bool {
+    pub(crate) fn add_unsent_to_backlog(&mut self, unsent: &Unsent, from: FormerOwner) -> bool {
         let Some(filter) = &unsent.group else {
             return false;
         };
@@ -208,22 +201,15 @@ impl Shard {
         if !stays_here || self.router.topics().group(filter).is_none() {
             return false;
         }
-        let (mut outgoing, mut routed) = (
-            self.outgoing_of(&unsent.message, frame),
-            self.routed_as_transfer(),
-        );
         let record = JobRecord {
             ticket: 0,
             is_copy: false,
             ..self.record_of_copy(unsent)
         };
-        self.enqueue(
-            filter,
-            (Kind::Inherited, is_persistent),
-            record,
-            &mut outgoing,
-            &mut routed,
-        );
+        let mut group = self.groups.take(filter);
+        let at = self.segment_for(&mut group, (Kind::Inherited, is_persistent));
+        self.append_moved(&mut group, at, &unsent.message, record);
+        self.groups.put(group);
         if let FormerOwner::Member {
             session,
             generation,

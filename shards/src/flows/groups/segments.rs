@@ -52,24 +52,12 @@ impl Shard {
         routed: &mut Routed,
     ) {
         let mut group = self.groups.take(filter);
-        self.enqueue_in(&mut group, place, record, outgoing, routed);
+        let at = self.segment_for(&mut group, place);
+        self.append_to_segment(&mut group, at, record, outgoing, routed);
         self.groups.put(group);
     }
 
-    /// As [`Self::enqueue`]. Returns the segment, unless the message was dropped or refused.
-    pub(super) fn enqueue_in(
-        &mut self,
-        group: &mut Group,
-        place: (Kind, bool),
-        record: JobRecord,
-        outgoing: &mut Outgoing<'_>,
-        routed: &mut Routed,
-    ) -> Option<SessionSlot> {
-        let at = self.segment_for(group, place);
-        self.append_to_segment(group, at, record, outgoing, routed)
-    }
-
-    /// As [`Self::enqueue_in`], for the segment with this index.
+    /// As [`Self::enqueue`], for the segment with this index. Returns that segment, unless the message was dropped or refused.
     pub(super) fn append_to_segment(
         &mut self,
         group: &mut Group,

@@ -102,7 +102,7 @@ impl Shard {
             }
             return Moved::Gone;
         };
-        if self.add_unsent_to_backlog(unsent, from, frame) {
+        if self.add_unsent_to_backlog(unsent, from) {
             return Moved::Gone;
         }
         let publisher = Publisher {
