@@ -109,7 +109,7 @@ impl Shard {
             _ => self.find_taker(filter, is_stored, message),
         };
         if let Some(member) = member {
-            self.hand_with_record(member, filter, record, outgoing, routed);
+            self.hand_to_member(member, filter, record, outgoing, routed);
         }
         member.is_some()
     }

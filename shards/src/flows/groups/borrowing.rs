@@ -367,7 +367,7 @@ impl Shard {
         outgoing.set_id(None);
         let mut routed = self.routed_as_transfer();
         routed.former_copy = FormerCopy::by(receipt);
-        self.hand_with_record(
+        self.hand_to_member(
             member,
             &group.filter,
             Some(record),

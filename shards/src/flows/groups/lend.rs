@@ -155,7 +155,7 @@ impl Shard {
             (QoS::AtLeastOnce, true) if is_stored => {
                 // as for a publisher, the member's PUBACK may spare the commit
                 routed.safe_after = Routed::default().safe_after;
-                self.hand_with_record(member, filter, record, &mut outgoing, &mut routed);
+                self.hand_to_member(member, filter, record, &mut outgoing, &mut routed);
                 self.lend_until_answered(lent, &routed);
             }
             (QoS::AtLeastOnce, false) if is_stored => {
@@ -163,7 +163,7 @@ impl Shard {
                 let receipts = self.persistence.receipts_mut();
                 let receipt = receipts.open_for_move(Waiter::Lent(ticket));
                 routed.former_copy = FormerCopy::by(receipt);
-                self.hand_with_record(member, filter, record, &mut outgoing, &mut routed);
+                self.hand_to_member(member, filter, record, &mut outgoing, &mut routed);
                 self.groups.keep_until_answered(ticket, lent);
                 self.receipt_done(receipt);
             }
@@ -172,16 +172,16 @@ impl Shard {
                 self.send_after_commit(member, filter, record, &mut outgoing);
             }
             _ => {
-                self.hand_with_record(member, filter, record, &mut outgoing, &mut routed);
+                self.hand_to_member(member, filter, record, &mut outgoing, &mut routed);
                 self.remove_moved(&lent);
             }
         }
         self.router.put_frame(frame);
     }
 
-    /// As [`Self::hand_to_member`]. The member's copy has the record.
+    /// Puts a message in flight to a member that has room. The member's copy has the record.
     #[inline]
-    pub(super) fn hand_with_record(
+    pub(super) fn hand_to_member(
         &mut self,
         member: Member,
         filter: &Arc<str>,
@@ -190,11 +190,12 @@ impl Shard {
         routed: &mut Routed,
     ) {
         if record.is_none() {
-            return self.hand_to_member(member, filter, outgoing, routed);
+            self.deliver_to_own_queue(member, filter, outgoing, routed);
+        } else {
+            let ids = ids_of(member, record);
+            let grant = member_grant(member.subscription, &ids, filter, outgoing);
+            self.deliver(member.session.key(), outgoing, grant, routed);
         }
-        let ids = ids_of(member, record);
-        let grant = member_grant(member.subscription, &ids, filter, outgoing);
-        self.deliver(member.session.key(), outgoing, grant, routed);
         self.finish_handing(member, outgoing);
     }
 

@@ -12,7 +12,6 @@ use crate::flows::access::judge::{judge_read, names_of};
 use crate::groups::buckets::is_ordered;
 use crate::groups::group::{Group, Member, Members};
 use crate::groups::report::Report;
-use crate::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -114,19 +113,6 @@ impl Shard {
         (member.acknowledges() || !self.needs_acknowledgements(filter))
             && self.room_of(member, filter) > 0
             && self.may_get(member, message)
-    }
-
-    /// Puts a message in flight to a member that has room.
-    #[inline(always)]
-    pub(super) fn hand_to_member(
-        &mut self,
-        member: Member,
-        filter: &Arc<str>,
-        outgoing: &mut Outgoing<'_>,
-        routed: &mut Routed,
-    ) {
-        self.deliver_to_own_queue(member, filter, outgoing, routed);
-        self.finish_handing(member, outgoing);
     }
 
     /// Counts a copy that the store has to write anew. Gives the member's newest message its packet id, if it was queued behind
