@@ -144,15 +144,6 @@ impl Seat {
     }
 }
 
-/// What has to follow a status.
-#[derive(Debug, Default)]
-pub(crate) struct Settled {
-    /// The jobs that leave their segments.
-    pub(crate) done: Vec<Lent>,
-    /// The channel is unknown, and its borrower has to close it.
-    pub(crate) is_unknown: bool,
-}
-
 /// Inquiries and channels.
 impl Owner {
     pub(crate) fn new(id: u64, term: u64, strategy: Strategy) -> Self {
@@ -247,11 +238,16 @@ impl Owner {
         (Poll { round, ..self.poll }, streams)
     }
 
-    /// `is_peer`: the stream leads to all shards of a node.
-    pub(crate) fn handle_status(&mut self, from: Place, is_peer: bool, status: Status) -> Settled {
-        let mut settled = Settled::default();
+    /// `is_peer`: the stream leads to all shards of a node. Returns the jobs that leave their segments; `None` if the channel is
+    /// unknown, so that its borrower has to close it.
+    pub(crate) fn handle_status(
+        &mut self,
+        from: Place,
+        is_peer: bool,
+        status: Status,
+    ) -> Option<Vec<Lent>> {
         if status.owner != self.poll.owner {
-            return settled;
+            return Some(Vec::new());
         }
         let is_over = |known: &Channel| {
             known.place.stream == from.stream
@@ -268,8 +264,8 @@ impl Owner {
                 self.close_channels(|known| known.id == status.channel);
                 self.inquire();
             }
-            (settled.is_unknown, self.polled_ms) = (true, None);
-            return settled;
+            self.polled_ms = None;
+            return None;
         }
         let at = known.unwrap_or_else(|| {
             self.channels.push(Channel::new(status.channel, from));
@@ -281,9 +277,8 @@ impl Owner {
                 hold.moving.take_if(|moving| *moving == number);
             }
         }
-        for number in status.done {
-            settled.done.extend(self.end_loan(at, number, None));
-        }
+        let done = status.done.into_iter();
+        let done = Vec::from_iter(done.filter_map(|number| self.end_loan(at, number, None)));
         for (number, record) in status.returned {
             self.end_loan(at, number, Some(record));
         }
@@ -312,7 +307,7 @@ impl Owner {
         if status.pulled.map_or(has_vanished, |was_there| !was_there) {
             self.inquire();
         }
-        settled
+        Some(done)
     }
 
     /// Closes the channels on the streams that have no connected member any more, and cannot say so.

@@ -30,7 +30,7 @@ const LEAVING_MS: u64 = 1000;
 
 /// What becomes of the next loan of a bucket.
 enum Verdict {
-    Give,
+    Give(Member),
     GiveBack(JobRecord),
     PassOver,
     /// The member gets nothing now.
@@ -223,16 +223,15 @@ impl Shard {
                 }
                 _ => Verdict::GiveBack(loan.record),
             };
-            match (verdict, member) {
-                (Verdict::Wait, _) => break,
-                (Verdict::PassOver, _) => {
+            match verdict {
+                Verdict::Wait => break,
+                Verdict::PassOver => {
                     passed_over.insert(loan.bucket);
                     position += 1;
                     continue;
                 }
-                (Verdict::GiveBack(record), _) => self.refuse_loan(group, borrower, loan, record),
-                (Verdict::Give, Some(member)) => self.give_loan(group, borrower, member, loan),
-                (Verdict::Give, None) => unreachable!("only a member is judged"),
+                Verdict::GiveBack(record) => self.refuse_loan(group, borrower, loan, record),
+                Verdict::Give(member) => self.give_loan(group, borrower, member, loan),
             }
             queue.remove(position);
         }
@@ -286,10 +285,10 @@ impl Shard {
             return Verdict::PassOver;
         }
         if !loan.record.is_suspect() {
-            return Verdict::Give;
+            return Verdict::Give(member);
         }
         match self.readiness(member, &group.filter) {
-            Readiness::Ready => Verdict::Give,
+            Readiness::Ready => Verdict::Give(member),
             Readiness::Draining => Verdict::Wait,
             Readiness::Unfit => Verdict::PassOver,
         }

@@ -3,7 +3,7 @@
 
 use corqtt_topics::Strategy;
 
-use super::lend::{Reason, Waiting};
+use super::lend::Waiting;
 use crate::groups::group::{Group, Member};
 use crate::groups::segments::Kind;
 use crate::groups::transfer::DECLINES_MAX;
@@ -128,7 +128,7 @@ impl Shard {
             return false;
         };
         group.remote_turn = at + 1;
-        self.send_to_remote(group, waiting, (at, Reason::Demand));
+        self.send_to_remote(group, waiting, (at, 0));
         true
     }
 
@@ -153,7 +153,7 @@ impl Shard {
                 {
                     return false;
                 }
-                self.send_to_remote(group, waiting, (next, Reason::Declined));
+                self.send_to_remote(group, waiting, (next, declines + 1));
             }
             _ => self.move_to_declined(group, waiting),
         }

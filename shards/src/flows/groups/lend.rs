@@ -33,15 +33,6 @@ pub(super) struct Waiting {
     pub(super) record: JobRecord,
 }
 
-/// Why a message goes to another shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reason {
-    /// That shard has asked for it.
-    Demand,
-    /// No connected member here may read it.
-    Declined,
-}
-
 impl Shard {
     /// The message at a position of a segment's head. Those that nobody may get any more are dropped on the way.
     pub(super) fn peek_dropping_stale(
@@ -258,12 +249,12 @@ impl Shard {
         self.groups.handle_settled(lent.segment, is_back);
     }
 
-    /// Transfers a waiting message to the remote with this index.
+    /// Transfers a waiting message to the remote with this index. `declines` is 0 if that shard has asked for it.
     pub(super) fn send_to_remote(
         &mut self,
         group: &mut Group,
         waiting: Waiting,
-        (remote, reason): (usize, Reason),
+        (remote, declines): (usize, u8),
     ) {
         let Some(lent) = self.take_waiting(waiting) else {
             return;
@@ -276,10 +267,7 @@ impl Shard {
             remote.label(self.record_to_pass_on(waiting.record)),
         );
         let record = JobRecord {
-            declines: match reason {
-                Reason::Declined => waiting.record.declines + 1,
-                Reason::Demand => 0,
-            },
+            declines,
             ..waiting.record
         };
         self.transfer(&group.filter, lent, to, (number, record));

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The shard with an ordered group's home lends the jobs to the members of their buckets.
 
+use std::ops::ControlFlow;
+
 use corqtt_session::LOOK_AHEAD_MESSAGES;
 use corqtt_topics::{Strategy, StreamSet};
 
@@ -11,7 +13,7 @@ use crate::groups::declined::Verdict;
 use crate::groups::group::Group;
 use crate::groups::home;
 use crate::groups::job::JobRecord;
-use crate::groups::owner::{Owner, Returned, Seat, Settled};
+use crate::groups::owner::{Owner, Returned, Seat};
 use crate::groups::segments::{Kind, Lent};
 use crate::groups::signal::{Place, Signal, Status};
 use crate::groups::transfer::Address;
@@ -22,13 +24,6 @@ const POLL_MS: u64 = 1000;
 /// New keys wait this long for members that the routes have and no status names. That keeps keys from moving twice, and
 /// decides no order.
 const PATIENCE_MS: u64 = 1000;
-
-/// How a pass over one segment has ended.
-enum Scan {
-    /// The next segment may follow.
-    Whole,
-    Ended(Pass),
-}
 
 impl Shard {
     /// Begins the ownership of a home that is here to stay, and ends that of any other.
@@ -73,22 +68,17 @@ impl Shard {
 
     pub(super) fn handle_status(&mut self, group: &mut Group, from: Place, status: Status) {
         let (channel, is_peer) = (status.channel, self.config.is_node(from.stream));
-        let settled = match &mut group.order.owner {
-            Some(owner) => owner.handle_status(from, is_peer, status),
-            None => Settled {
-                is_unknown: true,
-                ..Settled::default()
-            },
+        let owner = group.order.owner.as_mut();
+        let Some(done) = owner.and_then(|owner| owner.handle_status(from, is_peer, status)) else {
+            self.budget.spend(1);
+            let to = (StreamSet::of(from.stream), Some(from.shard));
+            return self.send_signal(group, to, Signal::Close(channel));
         };
-        self.budget.spend(1 + settled.done.len() as i64 / 4);
-        for lent in settled.done {
+        self.budget.spend(1 + done.len() as i64 / 4);
+        for lent in done {
             let publisher = lent.publisher;
             self.settle(lent, false);
             self.receipt_done(publisher);
-        }
-        if settled.is_unknown {
-            let to = (StreamSet::of(from.stream), Some(from.shard));
-            self.send_signal(group, to, Signal::Close(channel));
         }
     }
 
@@ -219,7 +209,9 @@ impl Shard {
                 return Pass::Complete;
             }
             let seats = (&mut *owner, &mut free_seats);
-            if let Scan::Ended(pass) = self.lend_from(group, seats, session, &mut passed_over) {
+            if let ControlFlow::Break(pass) =
+                self.lend_from(group, seats, session, &mut passed_over)
+            {
                 return pass;
             }
         }
@@ -241,13 +233,14 @@ impl Shard {
         *group.times.unnamed_ms.get_or_insert(self.now.mono_ms) + PATIENCE_MS <= self.now.mono_ms
     }
 
+    /// Breaks unless the next segment may follow.
     fn lend_from(
         &mut self,
         group: &mut Group,
         (owner, free_seats): (&mut Owner, &mut usize),
         segment: SessionSlot,
         passed_over: &mut BucketSet,
-    ) -> Scan {
+    ) -> ControlFlow<Pass> {
         let (strategy, mut position) = (owner.strategy(), 0);
         while *free_seats > 0
             && position < LOOK_AHEAD_MESSAGES
@@ -269,26 +262,26 @@ impl Shard {
                 _ => !passed_over.contains(bucket),
             };
             if is_next && self.budget.is_spent() {
-                return Scan::Ended(Pass::Interrupted);
+                return ControlFlow::Break(Pass::Interrupted);
             }
             if is_next && self.offer_job(group, (&mut *owner, &mut *free_seats), (waiting, bucket))
             {
                 continue;
             }
             if bucket == ANY_BUCKET || strategy == Strategy::Sticky {
-                return Scan::Ended(Pass::Complete);
+                return ControlFlow::Break(Pass::Complete);
             }
             passed_over.insert(bucket);
             position += 1;
         }
         if position >= self.sessions[segment].session.queue_len() {
-            return Scan::Whole;
+            return ControlFlow::Continue(());
         }
         // a later segment could overtake what was not looked at
         let looks_on = *free_seats > 0
             && (1..LOOK_AHEAD_MESSAGES).contains(&position)
             && Some(segment) == group.segments.home();
-        Scan::Ended(match looks_on {
+        ControlFlow::Break(match looks_on {
             true => {
                 self.lend_from_store(group, (owner, free_seats), (segment, position), passed_over)
             }
