@@ -47,6 +47,8 @@ pub(crate) struct Owner {
     pub(crate) declined: DeclinedKeys,
     /// The members on reachable shards, in the order of the candidates of `owners`.
     seats: Vec<Seat>,
+    /// How many of those can be lent a job.
+    free_seats: usize,
     owners: Owners,
     /// The highest stamp of a front segment on another shard.
     stamp: u64,
@@ -165,6 +167,7 @@ impl Owner {
             look_ahead: LookAhead::default(),
             declined: DeclinedKeys::default(),
             seats: Vec::new(),
+            free_seats: 0,
             owners: Owners::default(),
             stamp: 0,
             front: None,
@@ -421,11 +424,11 @@ impl Owner {
         }
         let candidates = self.seats.iter().map(|seat| seat.offer.candidate);
         self.owners.set_candidates(candidates.collect());
+        self.free_seats = self.seats.iter().filter(|seat| self.has_room(seat)).count();
     }
 
-    /// How many members can be lent a job.
-    pub(crate) fn count_free_seats(&self) -> usize {
-        self.seats.iter().filter(|seat| self.has_room(seat)).count()
+    pub(crate) const fn has_free_seat(&self) -> bool {
+        self.free_seats > 0
     }
 
     fn load_of(&self, seat: &Seat) -> Load {
@@ -446,7 +449,7 @@ impl Owner {
     }
 
     /// Whether the member can take the first loan of a bucket. A window may have shrunk below what a few buckets hold.
-    pub(crate) fn has_room(&self, seat: &Seat) -> bool {
+    fn has_room(&self, seat: &Seat) -> bool {
         self.room_of(seat) > 0
             || has_keys(self.strategy) && self.load_of(seat).buckets < seat.offer.now
     }
@@ -566,6 +569,7 @@ impl Owner {
             kept,
         };
         self.loans.insert(number, loan);
+        self.free_seats -= usize::from(!self.has_room(seat));
     }
 
     /// Returns the job if it is done and was kept.

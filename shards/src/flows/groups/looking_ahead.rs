@@ -24,7 +24,7 @@ impl Shard {
     pub(super) fn lend_from_store(
         &mut self,
         group: &mut Group,
-        (owner, free_seats): (&mut Owner, &mut usize),
+        owner: &mut Owner,
         (home, in_memory): (SessionSlot, usize),
         passed_over: &mut BucketSet,
     ) -> Pass {
@@ -42,7 +42,7 @@ impl Shard {
         owner.look_ahead.follow(range, state.gaps());
         // after a crash, the front segment would go before the jobs that other segments have lent
         let (lent, mut position) = (owner.buckets_lent_behind_front(), 0);
-        while *free_seats > 0 && in_memory + position < LOOK_AHEAD_MESSAGES {
+        while owner.has_free_seat() && in_memory + position < LOOK_AHEAD_MESSAGES {
             let Some((seq, bucket)) = owner.look_ahead.job(position) else {
                 let next = owner.look_ahead.next();
                 self.read_jobs_ahead(owner, (home, range), next);
@@ -73,7 +73,6 @@ impl Shard {
             {
                 passed_over.insert(bucket);
             }
-            *free_seats -= usize::from(!owner.has_room(&seat));
         }
         Pass::Complete
     }

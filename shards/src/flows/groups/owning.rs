@@ -187,8 +187,7 @@ impl Shard {
             return Pass::Complete;
         }
         owner.arrange_seats(self.reachable());
-        let mut free_seats = owner.count_free_seats();
-        if !self.knows_seats(group, owner) || free_seats == 0 {
+        if !self.knows_seats(group, owner) || !owner.has_free_seat() {
             return Pass::Complete;
         }
         let mut passed_over = BucketSet::EMPTY;
@@ -208,9 +207,8 @@ impl Shard {
             } else if self.hand_overs.is_moving(session) {
                 return Pass::Complete;
             }
-            let seats = (&mut *owner, &mut free_seats);
             if let ControlFlow::Break(pass) =
-                self.lend_from(group, seats, session, &mut passed_over)
+                self.lend_from(group, owner, session, &mut passed_over)
             {
                 return pass;
             }
@@ -237,12 +235,12 @@ impl Shard {
     fn lend_from(
         &mut self,
         group: &mut Group,
-        (owner, free_seats): (&mut Owner, &mut usize),
+        owner: &mut Owner,
         segment: SessionSlot,
         passed_over: &mut BucketSet,
     ) -> ControlFlow<Pass> {
         let (strategy, mut position) = (owner.strategy(), 0);
-        while *free_seats > 0
+        while owner.has_free_seat()
             && position < LOOK_AHEAD_MESSAGES
             && let Some(peeked) = self.sessions[segment].session.peek(position)
         {
@@ -264,8 +262,7 @@ impl Shard {
             if is_next && self.budget.is_spent() {
                 return ControlFlow::Break(Pass::Interrupted);
             }
-            if is_next && self.offer_job(group, (&mut *owner, &mut *free_seats), (waiting, bucket))
-            {
+            if is_next && self.offer_job(group, owner, (waiting, bucket)) {
                 continue;
             }
             if bucket == ANY_BUCKET || strategy == Strategy::Sticky {
@@ -278,13 +275,11 @@ impl Shard {
             return ControlFlow::Continue(());
         }
         // a later segment could overtake what was not looked at
-        let looks_on = *free_seats > 0
+        let looks_on = owner.has_free_seat()
             && (1..LOOK_AHEAD_MESSAGES).contains(&position)
             && Some(segment) == group.segments.home();
         ControlFlow::Break(match looks_on {
-            true => {
-                self.lend_from_store(group, (owner, free_seats), (segment, position), passed_over)
-            }
+            true => self.lend_from_store(group, owner, (segment, position), passed_over),
             false => Pass::Complete,
         })
     }
@@ -293,7 +288,7 @@ impl Shard {
     fn offer_job(
         &mut self,
         group: &mut Group,
-        (owner, free_seats): (&mut Owner, &mut usize),
+        owner: &mut Owner,
         (mut waiting, bucket): (Waiting, u16),
     ) -> bool {
         let mut seat = owner.seat_for(bucket, waiting.record.declines);
@@ -306,15 +301,12 @@ impl Shard {
                 Verdict::Wait => {}
             }
         }
-        let is_lent = |seat: &Seat| self.lend_to_seat(group, owner, seat, (waiting, bucket));
-        let Some(seat) = seat.filter(is_lent) else {
-            return false;
-        };
-        if is_declined {
+        let is_lent =
+            seat.is_some_and(|seat| self.lend_to_seat(group, owner, &seat, (waiting, bucket)));
+        if is_lent && is_declined {
             owner.declined.handle_retried(bucket);
         }
-        *free_seats -= usize::from(!owner.has_room(&seat));
-        true
+        is_lent
     }
 
     fn bucket_of_waiting(&self, strategy: Strategy, waiting: Waiting) -> u16 {
