@@ -56,14 +56,10 @@ impl Shard {
             group.times.homeless_ms = None;
             return false;
         }
-        let (members, now_ms) = (&group.members, self.now.mono_ms);
+        let now_ms = self.now.mono_ms;
         let since_ms = *group.times.homeless_ms.get_or_insert(now_ms);
         // segments alone would keep each other's group alive
-        let is_wanted = members.count > 0
-            || members.online_total() > 0
-            || members.has_others
-            || self.groups.is_declared(&group.filter);
-        if !is_wanted || !self.groups.is_on() || !self.may_keep_declared() {
+        if !self.is_wanted(group) || !self.groups.is_on() || !self.may_keep_declared() {
             return true;
         }
         if !self.cluster.is_on() {

@@ -64,7 +64,7 @@ impl Shard {
         let mark = borrower.and_then(|borrower| borrower.awaited_mark());
         awaited |= mark.map_or(StreamSet::EMPTY, |mark| mark.streams);
         let may_own = is_ordered(group.members.strategy) && group.segments.home().is_some();
-        let has_work = owner.map_or(may_own, |_| self.needs_polls(group))
+        let has_work = owner.map_or(may_own, |owner| self.has_work_as_owner(group, owner))
             || borrower.is_some_and(|borrower| borrower.has_loans())
             || !awaited.is_empty();
         let is_near = !awaited.is_empty() && (awaited - self.reachable()).is_empty();

@@ -55,12 +55,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn needs_polls(&self, group: &Group) -> bool {
-        let owner = group.order.owner.as_ref();
-        owner.is_some_and(|owner| self.has_work_as_owner(group, owner))
-    }
-
-    fn has_work_as_owner(&self, group: &Group, owner: &Owner) -> bool {
+    pub(super) fn has_work_as_owner(&self, group: &Group, owner: &Owner) -> bool {
         let has_jobs = owner.earliest_elsewhere().is_some()
             || self.count_waiting(group, |kind| kind <= Kind::Home) > 0;
         owner.is_inquiring() || owner.has_loans() || has_jobs && group.members.online_total() > 0

@@ -150,15 +150,18 @@ impl Shard {
 
     /// Puts parked segments back into the routes if the group has a member, or is declared again.
     pub(super) fn resume_if_wanted(&mut self, group: &mut Group) {
-        let members = &group.members;
-        if group.segments.has_parked()
-            && (members.count > 0
-                || members.online_total() > 0
-                || members.has_others
-                || self.groups.is_declared(&group.filter))
-        {
+        if group.segments.has_parked() && self.is_wanted(group) {
             self.set_parked(group, false);
         }
+    }
+
+    /// Whether the group has a member on any shard, or is declared.
+    pub(super) fn is_wanted(&self, group: &Group) -> bool {
+        let members = &group.members;
+        members.count > 0
+            || members.online_total() > 0
+            || members.has_others
+            || self.groups.is_declared(&group.filter)
     }
 
     fn set_parked(&mut self, group: &mut Group, is_parked: bool) {

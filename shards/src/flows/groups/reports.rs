@@ -53,10 +53,7 @@ impl Shard {
             });
         let may_be_memberless = (group.segments.count_subscribed() > 0
             || group.segments.has_parked() && !members.remotes.is_empty())
-            && !has_takers
-            && members.count == 0
-            && !members.has_others
-            && !self.groups.is_declared(&group.filter);
+            && !self.is_wanted(group);
         // members at QoS 0 have to know of all others
         let has_unsure_members = !members.online.is_empty()
             && !members.acknowledges
@@ -95,7 +92,7 @@ impl Shard {
         };
         if !streams.is_empty() {
             group.times.broadcast_ms = Some(now_ms);
-            self.send_envelope(streams, &envelope);
+            self.send_unrouted(streams, &envelope.encode());
         }
         for remote in group.remotes.all_mut() {
             let asks = group.source == Some(remote.id());
@@ -109,15 +106,11 @@ impl Shard {
             };
             if remote.mark_reported(&envelope.report, &demand) {
                 envelope.to = Some((remote.shard(), demand));
-                self.send_envelope(StreamSet::of(remote.stream()), &envelope);
+                self.send_unrouted(StreamSet::of(remote.stream()), &envelope.encode());
             }
         }
         group.times.next_report_ms = now_ms + PAUSE_MS + (takers.len() / MEMBERS_PER_MS) as u64;
         None
-    }
-
-    fn send_envelope(&mut self, streams: StreamSet, envelope: &Envelope) {
-        self.send_unrouted(streams, &envelope.encode());
     }
 
     pub(super) fn send_unrouted(&mut self, streams: StreamSet, message: &Message) {
@@ -245,7 +238,7 @@ impl Shard {
             is_for_me &= shards.contains(self.me);
             envelope.peer_stream = Some(from.0);
             let others = (shards & self.config.local_shards()) - StreamSet::of(self.me);
-            self.send_envelope(others, &envelope);
+            self.send_unrouted(others, &envelope.encode());
         }
         if !is_for_me || !self.groups.is_on() {
             return;
