@@ -13,7 +13,7 @@ use super::job::JobRecord;
 use super::segments::Lent;
 use super::signal::{Batch, Loan, Mark, Place, Poll, Pull, Standing, Status};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Borrower {
     owner: Place,
     poll: Poll,
@@ -43,7 +43,7 @@ pub(crate) struct Borrower {
 }
 
 /// A loan whose job a member has.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HeldLoan {
     pub(crate) number: u64,
     pub(crate) member: u64,
@@ -65,28 +65,15 @@ impl Borrower {
         Self {
             owner,
             poll,
-            next_batch: 0,
-            queues: BTreeMap::new(),
-            moved: BTreeMap::new(),
-            last: HashMap::default(),
-            held: HashMap::default(),
-            held_counts: HashMap::default(),
-            held_moved: 0,
             // members may have tickets of earlier channels
             last_ticket: channel as u32,
-            pull: None,
             next: Status {
                 owner: poll.owner,
                 channel,
                 shards,
                 ..Status::default()
             },
-            mark: None,
-            is_polled: false,
-            told: Standing::default(),
-            is_scan_due: false,
-            foreign: Vec::new(),
-            unsent: VecDeque::new(),
+            ..Self::default()
         }
     }
 

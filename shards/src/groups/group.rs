@@ -122,7 +122,7 @@ impl Times {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Group {
     /// `$share/GROUP/FILTER`
     pub(crate) filter: Arc<str>,
@@ -146,16 +146,8 @@ impl Group {
     pub(crate) fn new(filter: Arc<str>) -> Self {
         Self {
             filter,
-            segments: Segments::default(),
-            members: Members::default(),
             is_stale: true,
-            remotes: Remotes::default(),
-            source: None,
-            order: Order::default(),
-            home_commit: None,
-            turn: 0,
-            remote_turn: 0,
-            times: Times::default(),
+            ..Self::default()
         }
     }
 

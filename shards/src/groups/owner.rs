@@ -29,7 +29,7 @@ const BATCH_BYTES: usize = 128 << 10;
 /// So many jobs that have failed alone take none of their member's room. They wait for its other jobs, which must get there.
 const SUSPECTS_MAX: u32 = 32;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Owner {
     poll: Poll,
     /// Decides the buckets, and so lasts as long as the ownership.
@@ -66,7 +66,7 @@ struct Inquiry {
     silent: BTreeMap<ShardId, u64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Channel {
     id: u64,
     place: Place,
@@ -103,7 +103,7 @@ struct OpenLoan {
     kept: Option<Lent>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Hold {
     /// The channel and the member.
     holder: (u64, u64),
@@ -156,22 +156,7 @@ impl Owner {
                 round: None,
             },
             strategy,
-            inquiry: None,
-            last_round: 0,
-            channels: Vec::new(),
-            loans: HashMap::default(),
-            last_loan: 0,
-            holds: HashMap::default(),
-            back: BTreeMap::new(),
-            cleared: Vec::new(),
-            look_ahead: LookAhead::default(),
-            declined: DeclinedKeys::default(),
-            seats: Vec::new(),
-            free_seats: 0,
-            owners: Owners::default(),
-            stamp: 0,
-            front: None,
-            polled_ms: None,
+            ..Self::default()
         };
         owner.inquire();
         owner
@@ -271,7 +256,11 @@ impl Owner {
             return None;
         }
         let at = known.unwrap_or_else(|| {
-            self.channels.push(Channel::new(status.channel, from));
+            self.channels.push(Channel {
+                id: status.channel,
+                place: from,
+                ..Channel::default()
+            });
             self.channels.len() - 1
         });
         for number in status.bound {
@@ -532,13 +521,9 @@ impl Owner {
     ) {
         self.last_loan += 1;
         let (number, Candidate { id: member, .. }) = (self.last_loan, seat.offer.candidate);
-        let hold = self.holds.entry(bucket).or_insert(Hold {
-            holder: (seat.channel, member),
-            open: 0,
-            last: 0,
-            moving: None,
-            is_broken: false,
-            is_closed: false,
+        let hold = self.holds.entry(bucket).or_insert_with(|| Hold {
+            holder: seat.holder(),
+            ..Hold::default()
         });
         hold.open += 1;
         hold.is_closed = record.has_failed_alone();
@@ -617,20 +602,6 @@ impl Owner {
 }
 
 impl Channel {
-    fn new(id: u64, place: Place) -> Self {
-        Self {
-            id,
-            place,
-            standing: Standing::default(),
-            next_status: 0,
-            next_batch: 0,
-            loads: BTreeMap::new(),
-            is_pulling: false,
-            unsent: VecDeque::new(),
-            last_bytes: 0,
-        }
-    }
-
     /// The batch that takes the next loan.
     fn open_batch(&mut self) -> &mut (Option<Mark>, Batch) {
         if self.unsent.is_empty() || self.last_bytes >= BATCH_BYTES {

@@ -26,7 +26,7 @@ struct Sent {
     bytes: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Remote {
     id: u64,
     stream: ShardId,
@@ -165,13 +165,7 @@ impl Remotes {
                 stream,
                 address,
                 label: (None, address.label(None, None)),
-                heard_ms: now_ms,
-                report: Report::default(),
-                demand: Demand::default(),
-                uncovered: VecDeque::new(),
-                uncovered_bytes: 0,
-                arrived: Arrived::default(),
-                told: None,
+                ..Remote::default()
             };
             self.0.insert(at, new);
             at

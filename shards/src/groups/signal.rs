@@ -20,7 +20,7 @@ use super::segments::Kind;
 const TOPIC: &str = "$SYS/group-signal/1";
 
 /// A shard of any node: the stream to it, and its number on its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) stream: ShardId,
     pub(crate) shard: u8,
@@ -46,7 +46,7 @@ pub(crate) enum Signal {
 }
 
 /// From the owner to every shard that may have a part in the group.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Poll {
     /// Is random for each ownership.
     pub(crate) owner: u64,

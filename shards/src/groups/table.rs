@@ -21,7 +21,7 @@ struct Loan {
     is_refused: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Entry {
     /// `None` while a flow has taken it.
     group: Option<Box<Group>>,
@@ -32,7 +32,7 @@ struct Entry {
     wake_ms: Option<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SegmentOf {
     filter: Arc<str>,
     lent: usize,
@@ -50,7 +50,7 @@ pub(crate) struct Sending {
     pub(crate) matches: Matches,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Groups {
     /// In a cluster, false until the node has learned the protocol level.
     is_on: bool,
@@ -85,24 +85,11 @@ pub(crate) struct Groups {
 impl Groups {
     pub(crate) fn new(random: u64, has_ordered: bool) -> Self {
         Self {
-            is_on: false,
             has_ordered,
             id: random,
             last_transfer: random >> (u64::BITS - FIRST_NUMBER_BITS),
-            entries: BTreeMap::new(),
-            active: 0,
-            due: VecDeque::new(),
-            timers: BTreeSet::new(),
-            changed: BTreeSet::new(),
-            segments: HashMap::default(),
-            loans: Vec::new(),
-            free_loans: Vec::new(),
-            acknowledged: HashMap::default(),
-            claims: BTreeMap::new(),
-            sending: None,
-            declared: BTreeSet::new(),
-            declared_at: None,
             has_new_declarations: true,
+            ..Self::default()
         }
     }
 
@@ -201,15 +188,9 @@ impl Groups {
             self.active += usize::from(std::mem::take(&mut entry.is_at_rest));
             return entry.group.take().expect("one flow at a time has a group");
         }
-        let entry = Entry {
-            group: None,
-            is_due: false,
-            is_at_rest: false,
-            wake_ms: None,
-        };
         self.active += 1;
         let filter = Arc::<str>::from(filter);
-        self.entries.insert(filter.clone(), entry);
+        self.entries.insert(filter.clone(), Entry::default());
         Box::new(Group::new(filter))
     }
 
@@ -339,14 +320,11 @@ impl Groups {
 /// Segments, and the messages that they have lent.
 impl Groups {
     pub(crate) fn add_segment(&mut self, session: SessionSlot, filter: Arc<str>) {
-        self.segments.insert(
-            session,
-            SegmentOf {
-                filter,
-                lent: 0,
-                taken_ms: None,
-            },
-        );
+        let of = SegmentOf {
+            filter,
+            ..SegmentOf::default()
+        };
+        self.segments.insert(session, of);
     }
 
     pub(crate) fn remove_segment(&mut self, session: SessionSlot) {

@@ -28,7 +28,7 @@ pub(crate) const DECLINES_MAX: u8 = (1 << DECLINES_BITS) - 1;
 pub(crate) const FIRST_NUMBER_BITS: u32 = 42;
 
 /// The shard of the receiving node that a transfer is for, and the id of its sender or of their channel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) shard: u8,
     pub(crate) sender: u64,

@@ -70,7 +70,7 @@ impl Sum for Size {
 }
 
 /// A spool that is not empty, as of its shard's last turn.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spool {
     pub id: Arc<str>,
     pub shard: usize,

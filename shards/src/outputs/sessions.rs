@@ -43,7 +43,7 @@ pub(crate) enum Claim {
 /// Where a shard appends: an output's name, a lane, and what.
 pub(crate) type Target = (Arc<str>, Lane, Intake);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct OutputSessions {
     all: HashMap<SessionSlot, Member>,
     /// The spools that take new messages.
@@ -96,26 +96,6 @@ struct SpoolState {
 }
 
 impl OutputSessions {
-    pub(crate) fn new(limits: Limits) -> Self {
-        Self {
-            all: HashMap::default(),
-            open: HashMap::default(),
-            changed: Vec::new(),
-            measured_ms: 0,
-            withholding: Vec::new(),
-            unclaimed: Vec::new(),
-            awaiting_claims: Vec::new(),
-            has_waited: false,
-            overflow_bytes: 0,
-            uncounted: Vec::new(),
-            census: None,
-            limits,
-            version: 0,
-            declared_at: None,
-            next_letter_line_ms: 0,
-        }
-    }
-
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty() && self.awaiting_claims.is_empty()

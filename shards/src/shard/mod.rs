@@ -204,7 +204,7 @@ impl Shard {
             hand_overs: HandOvers::default(),
             forwarding: ForwardingRecords::default(),
             observers: Observers::new(limits.options().is_sparkplug_aware),
-            outputs: OutputSessions::new(config.mqtt.session.clone()),
+            outputs: OutputSessions::default(),
             sink_readers: SinkReaders::default(),
             delayed: DelayQueues::default(),
             limits,

@@ -5,7 +5,7 @@ use compact_str::CompactString;
 
 /// A shard of this process, the stream to the cluster's tables, or the stream to another node; 0 to 127. The shards
 /// come first, and are at most 64.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ShardId(pub u8);
 
 impl ShardId {

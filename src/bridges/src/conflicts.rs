@@ -93,7 +93,7 @@ struct Watch {
     disturbed_ms: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Conflicts {
     /// The inbound rules that write to the topics of an outbound one.
     shared: Vec<Rule>,
@@ -119,15 +119,7 @@ impl Conflicts {
         let shared = (settings.shared_rules()).filter(|rule| !rule.source().is_shared());
         Self {
             shared: shared.cloned().collect(),
-            watch: None,
-            round: 0,
-            topics: HashMap::new(),
-            fetches: Vec::new(),
-            are_open: false,
-            found: Vec::new(),
-            outbound: OpenChanges::default(),
-            inbound: OpenChanges::default(),
-            checked_ms: 0,
+            ..Self::default()
         }
     }
 

@@ -327,10 +327,7 @@ impl Shard {
             member: loan.member,
             bucket: loan.bucket,
             record: loan.record,
-            receipt: None,
-            is_bound: false,
-            is_leaving: false,
-            missed_ms: None,
+            ..HeldLoan::default()
         };
         if let Some(copy) = &loan.copy {
             let channel = borrower.channel();

@@ -11,7 +11,7 @@ use corqtt_session::{DropReason, Frame, Outgoing, Session};
 use crate::caller::{Outcome, ReplyTo, reply};
 use crate::observe::probe::QueuePage;
 use crate::outputs::sessions::{Claim, Intake};
-use crate::outputs::{Lane, Layout, Output, OutputKind, RowId, Size, Spool};
+use crate::outputs::{Lane, Layout, Output, OutputKind, RowId, Spool};
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 use crate::waiter::Waiter;
@@ -215,11 +215,7 @@ impl Shard {
             id,
             shard: self.me.0.into(),
             is_stored: entry.session.is_durable(),
-            first_seq: 0,
-            last_seq: 0,
-            readable_seq: 0,
-            size: Size::default(),
-            oldest_ms: None,
+            ..Spool::default()
         };
         entry.session.set_served(lane.layout == Layout::Log);
         self.outputs.add_spool(session, output, lane, listed);

@@ -47,7 +47,7 @@ impl Read {
 }
 
 /// How far one spool has been read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Cursor {
     /// As of the last look at the directory.
     spool: Arc<Spool>,
@@ -188,13 +188,8 @@ impl Queue {
     async fn take(&mut self, bytes: usize, reads_store: bool, is_loan: bool) -> Vec<Read> {
         let mut earlier = std::mem::take(&mut self.cursors);
         for spool in self.lanes.spools(self.metrics.output()) {
-            let known = earlier.remove(&spool.id).map(|it| (it.next_seq, it.unlent));
-            let (next_seq, unlent) = known.unwrap_or_default();
-            let cursor = Cursor {
-                spool: spool.into(),
-                next_seq,
-                unlent,
-            };
+            let mut cursor = earlier.remove(&spool.id).unwrap_or_default();
+            cursor.spool = spool.into();
             self.cursors.insert(cursor.spool.id.clone(), cursor);
         }
         let (mut taken, mut taken_bytes) = (Vec::new(), 0);
