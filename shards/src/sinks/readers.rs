@@ -38,10 +38,10 @@ pub(crate) struct SinkReader {
     client_id: Arc<str>,
     /// Has no socket.
     connection: ConnectionSlot,
-    opened: Option<ReplyTo<Outcome>>,
+    pub(crate) opened: Option<ReplyTo<Outcome>>,
     pages: UnboundedSender<Bytes>,
     ended: ReplyTo<String>,
-    is_paused: bool,
+    pub(crate) is_paused: bool,
     /// Of the copies that the reader has got and has not finished.
     read_bytes: usize,
     /// It gets no further page while it has so much.
@@ -49,14 +49,6 @@ pub(crate) struct SinkReader {
 }
 
 impl SinkReader {
-    pub(crate) const fn take_opened(&mut self) -> Option<ReplyTo<Outcome>> {
-        self.opened.take()
-    }
-
-    pub(crate) const fn set_paused(&mut self, is_paused: bool) {
-        self.is_paused = is_paused;
-    }
-
     pub(crate) fn send(&mut self, page: &[u8]) {
         self.read_bytes += page.len();
         // a reader that has ended closes its connection too

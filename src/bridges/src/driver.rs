@@ -149,7 +149,7 @@ impl<'a> Driver<'a> {
     }
 
     async fn close_remote(&mut self) -> Result<(), Lost> {
-        self.relay.drain();
+        self.relay.is_draining = true;
         let finished = self.finish_flights().await;
         if let Some(mut link) = self.relay.disconnect_remote(now_ms()) {
             let _ = timeout(CLOSE_STEP, link.linger()).await;
@@ -178,9 +178,7 @@ impl<'a> Driver<'a> {
             self.relay.status.connecting();
             return self.close_remote().await;
         };
-        if pass.is_in_doubt {
-            self.relay.doubt_session();
-        }
+        self.relay.is_in_doubt |= pass.is_in_doubt;
         let Some(dialed) = pass.dialed else {
             self.fail(pass.errors.join(". "));
             return Ok(());

@@ -105,10 +105,10 @@ pub(super) struct Relay<'a> {
     last_endpoint: Option<usize>,
     left_open: LeftOpen,
     /// A CONNECT went unanswered, so Session Present does not prove that the remote has the subscriptions.
-    is_in_doubt: bool,
+    pub(super) is_in_doubt: bool,
     connected_ms: u64,
     /// No new message is begun.
-    is_draining: bool,
+    pub(super) is_draining: bool,
 }
 
 impl<'a> Relay<'a> {
@@ -179,14 +179,6 @@ impl<'a> Relay<'a> {
                 remote.requests.is_empty()
                     && self.outbound.flow.inflight() + self.outbound.releases.len() == 0
             })
-    }
-
-    pub(super) const fn doubt_session(&mut self) {
-        self.is_in_doubt = true;
-    }
-
-    pub(super) const fn drain(&mut self) {
-        self.is_draining = true;
     }
 
     /// Gives up the remote connection. Returns it, and whether its end counts against one message or request.

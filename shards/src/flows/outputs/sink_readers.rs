@@ -32,7 +32,7 @@ impl Shard {
             (SinkRequest::Open(ports), _) => self.admit_sink(client_id, ports),
             (SinkRequest::Pause(is_paused), Some(slot)) => {
                 if let Some(reader) = self.sink_readers.get_mut(slot) {
-                    reader.set_paused(is_paused);
+                    reader.is_paused = is_paused;
                     self.connections.make_dirty(slot);
                 }
             }
@@ -77,7 +77,7 @@ impl Shard {
         state.finish_released_copies();
         self.metrics.inflight_changed(before, state.inflight_len());
         let reader = self.sink_readers.get_mut(slot);
-        let opened = reader.and_then(|reader| reader.take_opened());
+        let opened = reader.and_then(|reader| reader.opened.take());
         let Some((topic, opened)) = queue_topic(state.client_id()).zip(opened) else {
             return;
         };
