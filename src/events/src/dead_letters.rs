@@ -82,6 +82,10 @@ impl Owner {
         ))
     }
 
+    fn only(name: &str) -> Self {
+        Self(vec![name.to_owned()])
+    }
+
     fn has(&self, name: &str) -> bool {
         self.0.iter().any(|own| own == name)
     }
@@ -181,14 +185,9 @@ impl DeadLetters {
         let _ = ended.recv_timeout(MIGRATION_MAX);
     }
 
-    /// By source.
-    pub fn sizes(&self) -> BTreeMap<String, Size> {
-        self.sizes_where(|_, _| true)
-    }
-
-    /// By source, of the letters that the source's `owner` selects.
-    pub fn sizes_of(&self, owner: impl Fn(&str) -> Option<Owner>) -> BTreeMap<String, Size> {
-        self.sizes_where(|source, name| owner(source).is_some_and(|owner| owner.has(name)))
+    /// By source, of the letters that the source's `owner` selects, or of all without one.
+    pub fn sizes(&self, owner: impl Fn(&str) -> Option<Owner>) -> BTreeMap<String, Size> {
+        self.sizes_where(|source, name| owner(source).is_none_or(|owner| owner.has(name)))
     }
 
     pub fn count(&self, source: &str, owner: Option<&Owner>) -> u64 {
@@ -285,11 +284,7 @@ impl DeadLetters {
     /// No letter that the source has now has a higher id.
     #[must_use]
     pub fn last_id(&self, source: &str, owner: Option<&Owner>) -> Option<u64> {
-        let lists = self.lists_of(source, owner);
-        lists
-            .iter()
-            .filter_map(|list| self.lists.last_id(list))
-            .max()
+        self.lists.last_id(self.lists_of(source, owner))
     }
 
     /// A source's oldest letters within `ids`: at most `count`, and fewer if they are large.
@@ -313,8 +308,7 @@ impl DeadLetters {
         owner: Option<Owner>,
     ) -> anyhow::Result<u64> {
         self.note_command(&source);
-        let selects = |name: &str| owner.as_ref().is_none_or(|owner| owner.has(name));
-        let count = self.remove_from(&source, selects, ids, u64::MAX).await?;
+        let count = self.remove_from(&source, owner, ids, u64::MAX).await?;
         anyhow::ensure!(
             count == 0 || self.lists.commit().await,
             "the store has not confirmed that they are gone; look again"
@@ -327,8 +321,8 @@ impl DeadLetters {
         for list in self.lists.sizes().into_keys() {
             let List { source, owner, .. } = List::of(&list);
             if self.is_deleted(owner) {
-                self.remove_from(source, |own| own == owner, ALL, u64::MAX)
-                    .await?;
+                let owner = Some(Owner::only(owner));
+                self.remove_from(source, owner, ALL, u64::MAX).await?;
             }
         }
         Ok(())
@@ -457,30 +451,23 @@ impl DeadLetters {
         while let Some(due @ 1..) = room.bytes.checked_sub(kept_max)
             && let Some((longest, _)) = room.lists.iter().max_by_key(|(_, bytes)| *bytes)
             && let List { source, owner, .. } = List::of(longest)
-            && let Ok(dropped @ 1..) = self
-                .remove_from(
-                    source,
-                    |own| own == owner,
-                    ALL,
-                    due + room.bytes_max / FREED_PART,
-                )
-                .await
+            && let (owner, freed) = (Owner::only(owner), due + room.bytes_max / FREED_PART)
+            && let Ok(dropped @ 1..) = self.remove_from(source, Some(owner), ALL, freed).await
         {
             self.count_dropped(dropped);
             room = self.outputs.letter_room(list);
         }
     }
 
-    /// Removes from the lists of the owners that `selects` wants.
     async fn remove_from(
         &self,
         source: &str,
-        selects: impl Fn(&str) -> bool,
+        owner: Option<Owner>,
         ids: RangeInclusive<u64>,
         bytes: u64,
     ) -> anyhow::Result<u64> {
         let _settled = self.moving.read().await;
-        let lists = self.lists_where(|list| list.source == source && selects(list.owner));
+        let lists = self.lists_of(source, owner.as_ref());
         let removed = self.lists.remove(&lists, ids, bytes).await?;
         if let Some(old) = self
             .old
@@ -534,8 +521,7 @@ impl DeadLetters {
 
     /// `None`: the source has no letter to retry.
     pub(crate) fn last_id_to_retry(&self, source: &str) -> Option<u64> {
-        let lists = self.lists_to_retry(source);
-        (lists.iter().filter_map(|list| self.lists.last_id(list))).max()
+        self.lists.last_id(self.lists_to_retry(source))
     }
 
     pub(crate) async fn read_to_retry(

@@ -79,8 +79,7 @@ impl Lists {
         in_flight: Option<&InFlight>,
     ) -> Result<(), NotStored> {
         let lists = BTreeSet::from_iter(values.iter().map(|(list, _)| list));
-        let known = lists.into_iter().filter_map(|list| self.last_id(list));
-        let least = known.fold(wall_ns() / 1000, u64::max);
+        let least = self.last_id(lists).unwrap_or(0).max(wall_ns() / 1000);
         self.last_id.fetch_max(least, Relaxed);
         let first_id = self.last_id.fetch_add(values.len() as u64, Relaxed) + 1;
         let numbered = (first_id..).zip(values);
@@ -91,7 +90,7 @@ impl Lists {
     /// Appends values of another list, which ascend. They keep their ids unless the list has later ones.
     pub(crate) async fn copy(&self, values: &[Value], list: &str) -> Result<(), NotStored> {
         let first_id = values.first().map(|first| first.id);
-        if self.last_id(list) < first_id {
+        if self.last_id([list]) < first_id {
             let numbered = values
                 .iter()
                 .map(|value| (list, value.id, &**value.bytes()));
@@ -212,10 +211,10 @@ impl Lists {
         self.spools.commit().await
     }
 
-    /// No value of the list has a higher id.
-    pub(crate) fn last_id(&self, list: &str) -> Option<u64> {
-        let spools = self.spools_of(list);
-        spools.iter().map(|spool| spool.last_seq).max()
+    /// No value of these lists has a higher id.
+    pub(crate) fn last_id(&self, lists: impl IntoIterator<Item: AsRef<str>>) -> Option<u64> {
+        let spools = (lists.into_iter()).flat_map(|list| self.spools_of(list.as_ref()));
+        spools.map(|spool| spool.last_seq).max()
     }
 
     fn spools_of(&self, list: &str) -> Vec<Spool> {

@@ -415,7 +415,7 @@ impl Part for DeadLetters {
                 error.unwrap_or_default()
             ),
         );
-        for (source, size) in self.sizes() {
+        for (source, size) in self.sizes(|_| None) {
             let subject = match source.strip_prefix("kafka/") {
                 Some(topic) => format!("the Kafka topic {topic}"),
                 None => format!("the {}", source.replacen('/', " ", 1)),

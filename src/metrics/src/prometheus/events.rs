@@ -77,7 +77,7 @@ pub fn of_lost_backlogs() -> String {
 
 /// `name_of` gives the name that operators see.
 pub fn of_dead_letters(store: &DeadLetters, name_of: fn(&Output) -> String) -> String {
-    let (mut page, sizes) = (Page(String::new()), store.sizes());
+    let (mut page, sizes) = (Page(String::new()), store.sizes(|_| None));
     let bytes: u64 = sizes.values().map(|size| size.bytes).sum();
     let count: u64 = sizes.values().map(|size| size.count).sum();
     let name = "corqtt_dead_letters_dropped_total";

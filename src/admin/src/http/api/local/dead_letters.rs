@@ -164,10 +164,7 @@ fn list(sources: &Sources) -> Vec<LetterSource> {
     let sizes = sources
         .dead_letters
         .iter()
-        .flat_map(|store| match sources.scope.namespace() {
-            Some(_) => store.sizes_of(|source| owner(sources, source)),
-            None => store.sizes(),
-        });
+        .flat_map(|store| store.sizes(|source| owner(sources, source)));
     let describe = |(source, size): (String, corqtt_events::dead_letters::Size)| LetterSource {
         last_id: (sources.dead_letters.as_ref())
             .and_then(|store| store.last_id(&source, owner(sources, &source).as_ref())),
