@@ -6,9 +6,10 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::SinkExt;
 use futures_util::future::try_join;
+use tokio_postgres::Error;
 use tokio_postgres::error::{DbError, SqlState};
-use tokio_postgres::{Client, Error, Statement};
 
+use super::Transaction;
 use super::layout::Format;
 
 /// The classes and SQLSTATEs that a row can cause (PostgreSQL's manual, appendix A). Any other error is a failure.
@@ -29,22 +30,15 @@ const BINARY_FRAME: [&[u8]; 2] = [b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\
 /// Keeps the rows so far, whatever becomes of the next.
 const KEEP: &str = "RELEASE rows; SAVEPOINT rows";
 
-pub(super) struct Insert<'a> {
-    pub(super) client: &'a Client,
-    pub(super) statement: Statement,
-    pub(super) format: Format,
-    pub(super) is_upsert: bool,
-}
-
-impl Insert<'_> {
+impl Transaction<'_> {
     /// Returns how many messages an upsert has stored. The count of any other statement says nothing, since it lacks the rows that a
     /// trigger has moved to another table.
-    pub(super) async fn send(
+    pub(super) async fn insert(
         &self,
         chunks: impl Iterator<Item = Bytes>,
     ) -> Result<Option<usize>, Error> {
-        let (client, statement) = (self.client, &self.statement);
-        let [header, trailer] = match self.format {
+        let (client, statement) = (&self.database.connection.client, &self.statement);
+        let [header, trailer] = match self.layout.format {
             Format::Binary => BINARY_FRAME.map(Bytes::from_static),
             Format::Text => Default::default(),
             Format::Json => {
@@ -55,7 +49,7 @@ impl Insert<'_> {
                 }
                 let array = Format::json_array(&objects);
                 client.batch_execute(KEEP).await?;
-                if !self.is_upsert {
+                if self.database.target.unique.is_empty() {
                     return client.execute(statement, &[&array]).await.map(|_| None);
                 }
                 let answer = client.query_one(statement, &[&array]).await?;

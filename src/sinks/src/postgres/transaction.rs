@@ -10,7 +10,7 @@ use tokio_postgres::error::{DbError, SqlState};
 
 use super::Postgres;
 use super::dial::advise;
-use super::insert::{Insert, is_over_limit, is_refusal, lacks_partition, line_of};
+use super::insert::{is_over_limit, is_refusal, lacks_partition, line_of};
 use super::layout::{Layout, describe};
 use super::names::table_name;
 use super::rows::Rows;
@@ -24,7 +24,7 @@ pub(crate) struct Transaction<'a> {
     pub(super) may_have_letters: bool,
     pub(super) layout: Layout,
     /// Ends within the transaction, so that its named statement stays on one of a pooler's server connections.
-    insert: Insert<'a>,
+    pub(super) statement: tokio_postgres::Statement,
     /// The number of the last batch that was committed.
     pub(super) last_batch: u64,
     /// With the messages of the accepted requests.
@@ -53,18 +53,12 @@ impl<'a> Transaction<'a> {
         let layout = database.layout_of(&answer)?;
         let statement = Statement::new(&layout, target).text(database.selection.each.is_none());
         let prepared = connection.wait(connection.client.prepare(&statement));
-        let insert = Insert {
-            client: &connection.client,
-            statement: prepared.await?.map_err(advise)?,
-            format: layout.format,
-            is_upsert: !target.unique.is_empty(),
-        };
         Ok(Self {
             database,
             copies,
             may_have_letters,
             layout,
-            insert,
+            statement: prepared.await?.map_err(advise)?,
             last_batch,
             progress,
             written: Written::default(),
@@ -79,7 +73,7 @@ impl<'a> Transaction<'a> {
 
     pub(crate) async fn send(&mut self, batch: &[usize]) -> Result<Reply<Failure>, Failure> {
         let (database, mut rows) = (self.database, Rows::new(self, batch));
-        let request = self.insert.send(iter::from_fn(|| rows.next_chunk()));
+        let request = self.insert(iter::from_fn(|| rows.next_chunk()));
         let error = match database.connection.wait(request).await? {
             Ok(stored) => {
                 let (progress, encoded) = (rows.progress, rows.encoded);
@@ -131,14 +125,14 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) async fn roll_back(self) -> Result<(), Failure> {
-        drop(self.insert);
+        drop(self.statement);
         self.database.connection.query("ROLLBACK").await.map(drop)
     }
 
     /// Writes the progress and ends the transaction in one request, so that a writer that pauses holds no lock on that row.
     /// If the row has changed since it was read, `batch` becomes NULL, which fails the transaction.
     async fn end(mut self, command: &str) -> Result<Written, Failure> {
-        drop(self.insert);
+        drop(self.statement);
         let (database, last, next) = (self.database, self.last_batch, self.last_batch + 1);
         self.progress.prune(next);
         let statements = format!(
