@@ -20,6 +20,7 @@ use corqtt_shards::BridgeSession;
 use self::resending::Resends;
 use super::conflicts::Conflicts;
 use super::deadlines::{Awaited, Missed};
+use super::dial::Dialer;
 use super::flow::{BYTES_MAX, Blame, Flow, Target};
 use super::handshake::{disconnect, state_message};
 use super::host::Host;
@@ -30,7 +31,6 @@ use super::link::Link;
 use super::local::Local;
 use super::mapping::Mapping;
 use super::pacing::Rate;
-use super::placement::Placement;
 use super::releases;
 use super::remote::Remote;
 use super::requests::Retries;
@@ -113,13 +113,13 @@ pub(super) struct Relay<'a> {
 
 impl<'a> Relay<'a> {
     pub(super) fn new(
-        (settings, identity): (Arc<MqttBridgeSettings>, &Identity),
+        dialer: &Dialer,
+        identity: &Identity,
         status: &'a mut Status,
         (mut local, session): (Local, BridgeSession),
-        broker_id: &str,
-        Placement { host, .. }: &Placement,
         mut left_open: LeftOpen,
     ) -> Self {
+        let (settings, host) = (dialer.settings.clone(), &dialer.placement.host);
         left_open.resize(settings.endpoints.len(), BTreeSet::new());
         local.limits.levels_max = host.levels_max();
         let mut relay = Self {
@@ -146,7 +146,7 @@ impl<'a> Relay<'a> {
             left_open,
             settings,
             status,
-            broker_id: broker_id.to_owned(),
+            broker_id: dialer.broker_id.clone(),
             local,
             remote: None,
             message_id: session.next_packet_id,
@@ -158,10 +158,8 @@ impl<'a> Relay<'a> {
         for difference in relay.subscriptions.differences() {
             relay.conflicts.restore(&difference);
         }
-        relay
-            .outbound
-            .mapping
-            .set_source(relay.settings.has_via.then_some(broker_id));
+        let source = relay.settings.has_via.then_some(&*dialer.broker_id);
+        relay.outbound.mapping.set_source(source);
         relay.publish_local_state("0");
         relay
     }

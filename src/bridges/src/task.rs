@@ -180,14 +180,8 @@ impl Task {
             placement,
             known_as_corqtt: Arc::default(),
         };
-        let relay = Relay::new(
-            (settings, &identity),
-            status,
-            (local, session),
-            &dialer.broker_id,
-            &dialer.placement,
-            std::mem::take(&mut self.left_open),
-        );
+        let left_open = std::mem::take(&mut self.left_open);
+        let relay = Relay::new(&dialer, &identity, status, (local, session), left_open);
         let mut driver = Driver::new(relay, dialer, identity, rivalry);
         match driver.run(&mut self.orders, &mut self.resends).await {
             Ok(order) => {
