@@ -346,7 +346,7 @@ pub fn of_bridge(bridge: &kafka::Metrics) -> String {
     page.counters(name, help, "outcome", bridge.queue().outcomes());
     let name = "corqtt_bridge_errors_total";
     let help = "failed attempts to send or store records, and pauses for a quota";
-    page.counters(name, help, "cause", bridge.errors());
+    page.counters(name, help, "cause", bridge.health.errors());
     for (name, help, value) in bridge.gauges() {
         page.single(name, Gauge, help, value);
     }

@@ -114,7 +114,8 @@ async fn ready(State(sources): Shared, RawQuery(query): RawQuery) -> Answer<Valu
     }
     // clients are served while records wait for Kafka, so the node stays ready
     if let Some(bridge) = &sources.bridge {
-        body["bridge"] = if bridge.is_up() { "ok" } else { "failing" }.into();
+        let is_up = bridge.health.is_up();
+        body["bridge"] = if is_up { "ok" } else { "failing" }.into();
     }
     Ok(Json(body))
 }

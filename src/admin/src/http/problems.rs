@@ -338,7 +338,7 @@ impl Part for corqtt_auth::Metrics {
 
 impl Part for kafka::Metrics {
     fn report(&self, to: &mut Report<'_>) {
-        to.error(!self.is_up(), &self.failure());
+        to.error(!self.health.is_up(), &self.failure());
         to.about("the Kafka bridge", "system");
         report_queue(self.queue(), to);
         let rejected = self

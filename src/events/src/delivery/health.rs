@@ -103,7 +103,7 @@ impl Health {
     }
 
     /// Whether the receiver has answered the last request of each lane. A refusal is an answer.
-    pub(crate) fn is_up(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.metrics.is_up.load(Relaxed)
     }
 

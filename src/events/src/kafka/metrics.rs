@@ -48,7 +48,8 @@ const WORDING: Wording = Wording {
 /// Written by the bridge's thread, read for `/metrics`.
 #[derive(Debug)]
 pub struct Metrics {
-    pub(super) health: Health,
+    /// It is up while Kafka takes records for all topics of the bridge.
+    pub health: Health,
     pub(super) config: Config,
 }
 
@@ -83,11 +84,6 @@ impl Metrics {
         format!("topic {} at {brokers}", self.config.routes.default_topic)
     }
 
-    /// Failed attempts since start, by cause.
-    pub fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        self.health.errors().into_iter()
-    }
-
     /// Name, help text and value of each gauge.
     #[rustfmt::skip]
     pub fn gauges(&self) -> [(&'static str, &'static str, u64); 5] {
@@ -98,10 +94,5 @@ impl Metrics {
             ("corqtt_bridge_buffer_lost_bytes", "bytes of records that damage to their queue has cost since start", self.queue().lost_bytes.load(Relaxed)),
             ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", self.queue().age_secs()),
         ]
-    }
-
-    /// Whether Kafka takes records for all topics of the bridge.
-    pub fn is_up(&self) -> bool {
-        self.health.is_up()
     }
 }

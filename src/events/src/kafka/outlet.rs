@@ -49,7 +49,7 @@ impl Outlet for KafkaOutlet {
 
     fn lane(&self, topic: Option<&str>) -> &str {
         let routes = &self.0.config.routes;
-        let route = topic.and_then(|topic| routes.find_for(namespace::split_topic(topic).1));
+        let route = topic.and_then(|topic| routes.find(namespace::split_topic(topic).1));
         let other = route.filter(|route| route.topic != routes.default_topic);
         other.map_or(DEFAULT_LANE, |route| &route.topic)
     }

@@ -65,8 +65,11 @@ impl<'a, 'loan> Item<'a, 'loan> {
             node_of(&stored.event, stored.origin.node),
         );
         let tenant = stored.event.namespace().map_or("", namespace::tenant);
-        let entry = stored.event.into_written().into();
-        let route = routes.find(&entry);
+        let entry: Entry<'_> = stored.event.into_written().into();
+        let route = match &entry.action {
+            Action::Publish(publish) => routes.find(publish.topic),
+            _ => None,
+        };
         Self {
             offset,
             entry,

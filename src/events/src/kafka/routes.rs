@@ -2,7 +2,7 @@
 //! Routes: which Kafka topic a publish goes to, and with which key and value.
 
 use corqtt_codec::{FilterSet, TopicName};
-use corqtt_port::bridge::{Action, Entry};
+use corqtt_port::bridge::Entry;
 
 /// The routes of the file, and the topic of everything that takes none.
 #[derive(Debug)]
@@ -46,18 +46,9 @@ impl Routes {
         }
     }
 
-    /// The first route that matches, if the entry is a publish.
-    #[inline]
-    pub(super) fn find(&self, entry: &Entry<'_>) -> Option<&Route> {
-        let Action::Publish(publish) = &entry.action else {
-            return None;
-        };
-        self.find_for(publish.topic)
-    }
-
     /// The first route that matches a valid MQTT topic name.
     #[inline]
-    pub(super) fn find_for(&self, topic: &str) -> Option<&Route> {
+    pub(super) fn find(&self, topic: &str) -> Option<&Route> {
         self.routes
             .get(self.filters.first_match(TopicName::trusted(topic))?)
     }

@@ -78,12 +78,14 @@ async fn describe(sources: &Sources) -> Result<System, Failure> {
     }
     let kafka = sources.bridge.as_ref().map(|bridge| {
         let errors = bridge
+            .health
             .errors()
+            .into_iter()
             .filter(|(_, count)| *count > 0)
             .map(|(cause, count)| (format!("{cause}_errors"), count));
         Service {
             description: bridge.place(),
-            up: bridge.is_up(),
+            up: bridge.health.is_up(),
             counters: bridge
                 .queue()
                 .outcomes()
