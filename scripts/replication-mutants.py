@@ -35,6 +35,7 @@ MUTANTS = {
         "Some((id, rows));\n        }\n        Ok(())",
         UNIT + "survives_a_power_cut",
     ),
+    "3-sealed-with-zeros": (GROUP + "segments.rs", "self.file.set_len(self.bytes)?;", "", UNIT + "only_the_last_segment"),
     "4-old-vote-resumed": (
         GROUP + "task.rs",
         "metrics.state.is_leader()",

@@ -2,7 +2,7 @@
 //! The files of a replica's log: numbered segments of checksummed records, which are only appended to.
 //!
 //! ```text
-//!  segment   MAGIC | records
+//!  segment   MAGIC | records | in the last segment, zeros up to the end of a block
 //!  record    checksum of the next three fields and the head u64 | head bytes u32 | body bytes u32 | body's checksum u64 | head | body
 //! ```
 //!
@@ -36,6 +36,9 @@ const RESTING_BYTES: u64 = RESERVE_BYTES / 4;
 const SLACK_BYTES: u64 = 64 << 10;
 /// A body up to this size is written together with its head.
 const COPIED_BYTES_MAX: usize = 64 << 10;
+/// Such a record is followed by zeros up to the end of its block. The next ones then leave the file's size alone, so that their
+/// syncs write no metadata.
+const BLOCK_BYTES: u64 = if cfg!(test) { 64 } else { 4 << 10 };
 
 /// Where a body lies. Positions count from the log's creation, and a segment is named after its first.
 #[derive(Clone, Copy, Debug)]
@@ -123,8 +126,9 @@ impl Tail {
         }
     }
 
-    /// Creates a segment whose first record has `head`. A crash leaves all of it or none.
-    fn create(directory: &Path, start: u64, head: &[u8]) -> io::Result<Self> {
+    /// Creates the segment after `previous`, with `head` in its first record. A crash leaves all of it or none.
+    fn create(directory: &Path, previous: Option<&mut Self>, head: &[u8]) -> io::Result<Self> {
+        let start = previous.as_deref().map_or(0, Self::end);
         let draft = directory.join("new");
         let mut tail = Self::new(
             files().open(&draft, Open::Truncate)?,
@@ -135,8 +139,20 @@ impl Tail {
         tail.file.write_all_at(MAGIC, 0)?;
         tail.append(head, &[])?;
         tail.sync()?;
+        previous.map_or(Ok(()), Self::trim)?;
         files().rename(&draft, &path_of(directory, start))?;
         Ok(tail)
+    }
+
+    const fn end(&self) -> u64 {
+        self.start + self.bytes
+    }
+
+    /// Cuts the zeros and the reserve off. Zeros at the end of any segment but the last are damage.
+    fn trim(&mut self) -> io::Result<()> {
+        self.file.set_len(self.bytes)?;
+        self.allocated = self.bytes;
+        self.sync()
     }
 
     fn allocate(&mut self, bytes: u64) -> io::Result<()> {
@@ -167,13 +183,16 @@ impl Tail {
         record.extend(head);
         let checksum = xxh3_64(&record[8..]);
         record[..8].copy_from_slice(&checksum.to_le_bytes());
+        let end = body_at + body.len() as u64;
         if body.len() <= COPIED_BYTES_MAX {
             record.extend(body);
+            let padded = end.next_multiple_of(scaled(BLOCK_BYTES));
+            record.resize((padded - self.bytes) as usize, 0);
         } else {
             self.file.write_all_at(body, body_at)?;
         }
         self.file.write_all_at(&record, self.bytes)?;
-        self.bytes = body_at + body.len() as u64;
+        self.bytes = end;
         Ok(extent)
     }
 
@@ -255,6 +274,16 @@ fn read_segment(
     Ok(at)
 }
 
+/// Whether a segment of `length` bytes has nothing after `end` but the zeros that fill a block.
+fn is_padding(file: &dyn File, end: u64, length: u64) -> io::Result<bool> {
+    if length - end >= BLOCK_BYTES {
+        return Ok(false);
+    }
+    let mut rest = vec![0; (length - end) as usize];
+    file.read_exact_at(&mut rest, end)?;
+    Ok(rest.iter().all(|byte| *byte == 0))
+}
+
 /// Calls `each` with the intact heads behind the bad record at `at`.
 fn search_behind(
     file: &dyn File,
@@ -310,7 +339,7 @@ impl Segments {
     /// Creates the directory and the first segment.
     pub(super) fn create(directory: &Path, head: &[u8]) -> io::Result<Self> {
         files().create_dir(directory)?;
-        let last = Tail::create(directory, 0, head)?;
+        let last = Tail::create(directory, None, head)?;
         files().sync_directory(directory)?;
         Ok(Self {
             directory: directory.to_owned(),
@@ -346,7 +375,7 @@ impl Segments {
             let is_short = next.map_or(start + end < synced, |_| end < length);
             if end <= MAGIC.len() as u64 || is_short {
                 return Err(damaged(&path));
-            } else if end < length {
+            } else if !is_padding(&*file, end, length)? {
                 search_behind(&*file, (end, length), |head| each(Found::BehindHole(head)))?;
                 reached("a torn end of a log is cut off");
                 log::info!(path:% = path.display(), bytes = length - end; "a log ends in the middle of a write, which was never durable: it is cut off");
@@ -415,12 +444,11 @@ impl Segments {
     ) -> io::Result<()> {
         // without room for a new segment, the last one still has its reserve
         if self.last.bytes >= segment_bytes
-            && let Ok(next) = Tail::create(&self.directory, self.end(), &head())
+            && let Ok(next) = Tail::create(&self.directory, Some(&mut self.last), &head())
         {
             let sealed = std::mem::replace(&mut self.last, next);
             self.sealed.push_back(sealed.start);
             files().sync_directory(&self.directory)?;
-            sealed.file.set_len(sealed.bytes)?;
         }
         let reserve = scaled(RESERVE_BYTES);
         let ahead = bytes + SLACK_BYTES + reserve;
@@ -482,7 +510,7 @@ impl Segments {
 
     /// The position of the next record.
     pub(super) const fn end(&self) -> u64 {
-        self.last.start + self.last.bytes
+        self.last.end()
     }
 
     /// The disk's free space; unlimited if the file system does not say.

@@ -229,6 +229,26 @@ fn a_log_at_rest_begins_a_new_segment_unless_room_is_reserved() -> std::io::Resu
 }
 
 #[test]
+fn only_the_last_segment_ends_in_zeros_and_a_start_keeps_them() -> std::io::Result<()> {
+    let directory = Directory::new();
+    let path = directory.path();
+    let size = || fs::metadata(segments_of(path).pop().expect("a segment")).map(|file| file.len());
+    ReplicaLog::create(path, Some(1))?;
+    let (mut last, mut kept_sizes) = (1, 0);
+    while segments_of(path).len() < 3 {
+        let before = size()?;
+        let mut writer = LogWriter::new(1, ReplicaLog::open(path)?);
+        assert_eq!((writer.log().last_index(), size()?), (last, before));
+        let rows = Bytes::from_static(&[7]);
+        last = writer.append_locally(rows).expect("room").index();
+        kept_sizes += u64::from(size()? == before);
+    }
+    assert!(4 * kept_sizes > last, "{kept_sizes} of {last} appends");
+    assert_eq!(ReplicaLog::open(path)?.last_index(), last);
+    Ok(())
+}
+
+#[test]
 fn followers_without_room_keep_their_replicas_and_take_commits_only_if_needed() {
     run(3, 6, async |world| {
         let (before, writer) = (

@@ -149,8 +149,9 @@ def test_a_node_that_starts_from_an_old_copy_of_its_disk_discards_its_retained_m
 
 
 def log_bytes(cluster, place):
-    """The size of the logs of all copies on a node."""
-    return sum(path.stat().st_size for path in (cluster.directory / str(place) / "store").glob("replicas/*/log/*"))
+    """The size of the logs of all copies on a node, without the zeros at their ends."""
+    segments = (cluster.directory / str(place) / "store").glob("replicas/*/log/0*")
+    return sum(len(path.read_bytes().rstrip(b"\0")) for path in segments)
 
 
 @pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
