@@ -364,7 +364,7 @@ impl Shard {
             self.record_item(from, item, &mut routed);
         } else {
             self.forward_with_own_intent(&mut routed);
-            // a full store cannot write the intent record for a message that went on to another shard, so refuse it
+            // a message went on to another shard without its intent record, so its source on this node has to keep it
             routed.refused |= self.persistence.is_full() && !routed.awaited.is_empty();
         }
         self.deliver_all(

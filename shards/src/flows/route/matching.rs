@@ -475,7 +475,7 @@ impl Shard {
                 serial: Some(serial),
                 ..Label::default()
             });
-            self.forward_with_intent(*intent, routed.retained, label.map(Arc::new));
+            self.forward_with_intent(*intent, &routed, routed.retained, label.map(Arc::new));
         }
         is_stored
     }

@@ -102,12 +102,17 @@ impl Shard {
 
     /// Whether other shards' copies need an intent record, because nobody would deliver them after a crash. That holds for
     /// QoS 2 from a stored session, for a message with a dedup watermark, and for a QoS 1 or 2 move ([`Routed::is_move`])
-    /// unless the store is full.
+    /// that [may be recorded](Self::may_record).
     pub(crate) fn needs_intent(&self, qos: QoS, publisher: Publisher, routed: &Routed) -> bool {
         qos == QoS::ExactlyOnce && self.has_stored_session(publisher)
             || routed.commits == Commits::OneWithWatermark
             // with a full store, the message would wait for its record indefinitely
-            || qos > QoS::AtMostOnce && routed.is_move() && !self.persistence.is_full()
+            || qos > QoS::AtMostOnce && routed.is_move() && self.may_record(routed)
+    }
+
+    /// A full store takes an intent record only for a peer's message, whose sender may have acknowledged it already.
+    fn may_record(&self, routed: &Routed) -> bool {
+        !self.persistence.is_full() || routed.passed_on > 0
     }
 
     pub(crate) fn has_stored_session(&self, publisher: Publisher) -> bool {
@@ -233,20 +238,21 @@ impl Shard {
                 let rejects = self.config.mqtt.session.queue_full == QueueFull::Reject;
                 intent.publisher = if rejects { TRANSFER } else { 0 };
             }
-            self.forward_with_intent(*intent, routed.retained, None);
+            self.forward_with_intent(*intent, routed, routed.retained, None);
             routed.add_write();
         }
     }
 
-    /// Writes an intent record without a publisher, unless the store is full, and forwards its message after the next
-    /// commit.
+    /// Writes an intent record without a publisher if the store [takes it](Self::may_record), and forwards its message after
+    /// the next commit.
     pub(super) fn forward_with_intent(
         &mut self,
         intent: IntentRecord,
+        routed: &Routed,
         retained: Option<Stamp>,
         label: Option<Arc<Label>>,
     ) {
-        let recorded = !self.persistence.is_full();
+        let recorded = self.may_record(routed);
         if recorded {
             self.persistence.push_intent(&intent, label.as_deref());
         }

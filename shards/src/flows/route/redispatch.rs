@@ -154,7 +154,7 @@ impl Shard {
             is_taken = give(&mut routed);
         }
         if let Some(intent) = routed.intent.take() {
-            self.forward_with_intent(*intent, None, None);
+            self.forward_with_intent(*intent, &routed, None, None);
         }
         if routed.moves == Move::ToConnectedMember && (!is_taken || routed.refused) {
             self.persistence.receipts_mut().close(receipt);

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The order of commits and messages between nodes: outboxes, watermarks and hand-overs. The tests play store and cluster.
 
-use corqtt_codec::Version;
+use corqtt_codec::{MessageId, Version};
 use corqtt_port::claims::{FromCluster, ToCluster, Verdict};
 use corqtt_port::handover::{Ask, Fate, Filter, Reply, SessionCopy, Step};
 use corqtt_port::routes::{Label, Serial};
-use corqtt_port::store::{Op, Terms, Will};
+use corqtt_port::store::{Answer as StoreAnswer, Op, Terms, Will};
 use corqtt_session::{Change, QueueFull};
 use corqtt_topics::Subscription;
 
@@ -845,4 +845,38 @@ fn a_job_for_a_home_that_has_just_ended_is_stored_for_its_group() {
         };
         (storing.store).await_that(|batches| batches.iter().flatten().any(is_job));
     }
+}
+
+/// The test is the second shard, which has chosen the first for a peer's message. That one knows members only on the second.
+#[test]
+fn a_full_store_records_a_peers_message_that_goes_on_to_another_shard() {
+    let (store, (to_second, second)) = (Recording::default(), End::new(1));
+    let equip = |ports: &mut Ports| {
+        ports.store = Box::new(store.clone());
+        (ports.shards[1], ports.marks[1]) = (to_second.clone(), to_second.clone());
+    };
+    let member = Member::equipped(setup(2, Runtime::Epoll, false), |_| {}, equip);
+    let interest = Interest {
+        filter: "$share/g/t".into(),
+        want: Want::Group {
+            online: 1,
+            offline: 0,
+            persistent: true,
+        },
+    };
+    let passed_on = |publish: &mut Publish| {
+        (publish.id, publish.passed_on) = (Some(MessageId::default()), 1);
+    };
+    let mut batch = batch_of(second.stream, 1, "t", false, "$share/g/t\0", passed_on);
+    batch.items.insert(0, Item::Interest(interest));
+    let first = member.shard(SHARD);
+    first.push(ToShard::Store(StoreAnswer::Full(true)));
+    first.push(ToShard::Batch(batch));
+    let is_record = |op: &Op| matches!(op, Op::Owed { .. });
+    store.await_that(|batches| batches.iter().flatten().any(is_record));
+    let refused = second.take(|message| match message {
+        ToShard::Mark(ack) if ack.upto == 2 => Some(ack.refused.len()),
+        _ => None,
+    });
+    assert_eq!(refused, 0);
 }
