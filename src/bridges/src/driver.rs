@@ -77,7 +77,7 @@ impl<'a> Driver<'a> {
         let (mut paced, mut is_settled) = (pin!(sleep(Duration::ZERO)), false);
         loop {
             let turn_ms = now_ms();
-            if let Err(lost) = self.relay.turn(turn_ms) {
+            if let Err(lost) = self.relay.turn(turn_ms).await {
                 self.handle_lost(lost)?;
                 continue;
             }
@@ -138,10 +138,8 @@ impl<'a> Driver<'a> {
         if matches!(order, Order::Stop) {
             self.relay.status.settle();
             // a stopping node hands over only the sessions of connected clients
-            while poll_fn(|cx| self.relay.poll_exchange(cx))
-                .await
-                .and_then(|()| self.relay.turn(now_ms()))
-                .is_ok()
+            while poll_fn(|cx| self.relay.poll_exchange(cx)).await.is_ok()
+                && self.relay.turn(now_ms()).await.is_ok()
             {}
         } else {
             let _ = timeout(CLOSE_STEP, self.relay.disconnect_local().linger()).await;
@@ -161,7 +159,7 @@ impl<'a> Driver<'a> {
     async fn finish_flights(&mut self) -> Result<(), Lost> {
         let finished = async {
             loop {
-                self.relay.turn(now_ms())?;
+                self.relay.turn(now_ms()).await?;
                 if self.relay.is_idle() {
                     return Ok(());
                 }

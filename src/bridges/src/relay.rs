@@ -258,8 +258,8 @@ impl<'a> Relay<'a> {
     }
 
     /// Handles the input of both links, and fills their output.
-    pub(super) fn turn(&mut self, now_ms: u64) -> Result<(), Lost> {
-        self.handle_local_packets(now_ms)?;
+    pub(super) async fn turn(&mut self, now_ms: u64) -> Result<(), Lost> {
+        self.handle_local_packets(now_ms).await?;
         self.handle_remote_packets(now_ms)?;
         if let Some(remote) = &mut self.remote
             && !remote.is_established

@@ -130,6 +130,23 @@ def test_a_retry_keeps_qos_and_expiry_and_replaces_no_newer_retained_message(sta
     assert [of["payload"] for of in letters(site.api(), HUB)] == ["bad 1 4"]
 
 
+@pytest.mark.parametrize("is_replaced", [True, pytest.param(False, marks=pytest.mark.full)])
+def test_a_retry_at_qos_2_that_a_crash_repeats_replaces_no_newer_retained_message(start, is_replaced):
+    (site, hub), is_held = start(), threading.Event()
+    hub.open(site)
+    publish(site, b"bad 2 1", 2, retain=True)
+    await_letters(site, 1)
+    hub.remote.judge = lambda packet: (is_held.set(), IGNORE)[1] if packet.kind == PUBLISH and packet.qos == 2 else None
+    site.until(is_held.is_set, "the remote holds the retry back")
+    if is_replaced:
+        publish(site, b"good 1 2", retain=True)
+    site.kill()
+    hub.remote.judge = lambda _packet: None
+    site.start(0)
+    await_letters(site, 0)
+    assert [of.retain for of in hub.remote.messages if of.payload == b"bad 2 1"] == [not is_replaced]
+
+
 @pytest.mark.parametrize("kind", [PUBLISH, PUBREL], ids=["publish", "pubrel"])
 def test_a_retry_at_qos_2_arrives_once_through_a_lost_connection(start, kind):
     site, hub = start()

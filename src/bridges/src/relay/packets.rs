@@ -5,6 +5,7 @@ use corqtt_codec::packet_type::{PUBCOMP, PUBREL};
 use corqtt_codec::{Disconnect, Message, Packet, PacketId, Publish, QoS, ReasonCode};
 use corqtt_shards::RETRY_TOPIC;
 
+use super::resending::is_retained_here;
 use super::{Direction, Lost, Relay, acknowledge_inbound};
 use crate::conflicts::{Flows, Retained};
 use crate::dial::advice;
@@ -18,7 +19,7 @@ use crate::requests::Request;
 use crate::status::Skip;
 
 impl Relay<'_> {
-    pub(super) fn handle_local_packets(&mut self, now_ms: u64) -> Result<(), Lost> {
+    pub(super) async fn handle_local_packets(&mut self, now_ms: u64) -> Result<(), Lost> {
         let Self {
             local,
             remote,
@@ -43,7 +44,14 @@ impl Relay<'_> {
                 {
                     self.message_id = id.value();
                     self.resends.packet_id = Some(id);
-                    let letter = self.resends.open(&publish, &self.subscriptions);
+                    let mut letter = self.resends.open(&publish, &self.subscriptions);
+                    // a newer retained message may have gone out since the session stored the retry
+                    if let Some((_, message)) = letter.as_mut().filter(|_| publish.dup)
+                        && message.retain
+                    {
+                        let is_current = is_retained_here(&self.settings, &self.host, message);
+                        message.retain = is_current.await == Some(true);
+                    }
                     outbound.flow.handle_queued_letter(id, publish.dup, letter);
                 }
                 Incoming::Publish(publish) => {

@@ -11,13 +11,15 @@ use std::time::Duration;
 use corqtt_codec::namespace::{self, ALL_TENANTS};
 use corqtt_codec::{Message, PacketId, Publish, TopicName};
 use corqtt_events::dead_letters::{Content, DeadLetter};
+use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::{Probe, RetainedSearch};
 use futures_channel::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Relay;
 use crate::flow::Answer;
+use crate::host::Host;
 use crate::letters::{Resend, message_of, retry_id_of};
 use crate::subscriptions::Subscriptions;
 
@@ -89,7 +91,7 @@ impl Relay<'_> {
             && let Content::Message { retain, .. } = &mut resend.letter.content
             && *retain
         {
-            let Ok(Some(is_current)) = timeout(SHARDS_MAX, self.is_retained_here(&message)).await
+            let Some(is_current) = is_retained_here(&self.settings, &self.host, &message).await
             else {
                 return;
             };
@@ -137,42 +139,43 @@ impl Relay<'_> {
             self.local.queue_retry(letter.encode());
         }
     }
+}
 
-    /// Whether this broker still has what a retained message for the remote has left here. `None`: a shard has ended.
-    fn is_retained_here(&self, message: &Message) -> impl Future<Output = Option<bool>> + use<> {
-        let rules = self.settings.outbound.iter();
-        let sources = rules.filter_map(|rule| rule.unmap(TopicName::trusted(&message.topic)));
-        let mut answers = Vec::new();
-        for topic in sources.filter_map(|topic| self.qualify(topic)) {
-            for shard in &self.host.probes {
-                let (reply_to, answer) = oneshot::channel();
-                let search = RetainedSearch::Filter(topic.as_str().into());
-                shard.push(Probe::Retained(topic.as_str().into(), search, reply_to));
-                answers.push(answer);
-            }
-        }
-        let payload = message.payload.clone();
-        async move {
-            let mut found = Vec::new();
-            for answer in answers {
-                found.extend(answer.await.ok()?.messages);
-            }
-            Some(match payload.is_empty() {
-                true => found.is_empty(),
-                false => found.iter().any(|(each, _)| each.payload == payload),
-            })
+/// Whether this broker still has what a retained message for the remote has left here. `None`: a shard does not answer.
+pub(super) async fn is_retained_here(
+    settings: &MqttBridgeSettings,
+    host: &Host,
+    message: &Message,
+) -> Option<bool> {
+    let rules = settings.outbound.iter();
+    let sources = rules.filter_map(|rule| rule.unmap(TopicName::trusted(&message.topic)));
+    let (mut answers, mut found) = (Vec::new(), Vec::new());
+    for topic in sources.filter_map(|topic| qualify(settings, host, topic)) {
+        for shard in &host.probes {
+            let (reply_to, answer) = oneshot::channel();
+            let search = RetainedSearch::Filter(topic.as_str().into());
+            shard.push(Probe::Retained(topic.as_str().into(), search, reply_to));
+            answers.push(answer);
         }
     }
+    let deadline = Instant::now() + SHARDS_MAX;
+    for answer in answers {
+        found.extend(timeout_at(deadline, answer).await.ok()?.ok()?.messages);
+    }
+    Some(match message.payload.is_empty() {
+        true => found.is_empty(),
+        false => (found.iter()).any(|(each, _)| each.payload == message.payload),
+    })
+}
 
-    /// A topic of the local session as the shards spell it. `None`: its tenant is gone.
-    fn qualify(&self, topic: String) -> Option<String> {
-        let below = topic.strip_prefix(ALL_TENANTS);
-        match below.and_then(|below| below.split_once('/')) {
-            Some((name, own)) if self.settings.sees_tenants => {
-                let tenant = self.host.node_state.tenants().named(name)?;
-                Some(namespace::qualify(tenant.namespace(), own))
-            }
-            _ => Some(topic),
+/// A topic of the local session as the shards spell it. `None`: its tenant is gone.
+fn qualify(settings: &MqttBridgeSettings, host: &Host, topic: String) -> Option<String> {
+    let below = topic.strip_prefix(ALL_TENANTS);
+    match below.and_then(|below| below.split_once('/')) {
+        Some((name, own)) if settings.sees_tenants => {
+            let tenant = host.node_state.tenants().named(name)?;
+            Some(namespace::qualify(tenant.namespace(), own))
         }
+        _ => Some(topic),
     }
 }
