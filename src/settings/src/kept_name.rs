@@ -38,18 +38,13 @@ pub(super) enum Holder<'a> {
 impl Holder<'_> {
     pub(super) fn has_data_in(self, name: &str) -> bool {
         let folder = Path::new(DATA).join(name);
-        let has_store = || {
-            [REDB_FILE, FJALL_DIRECTORY]
-                .iter()
-                .any(|store| folder.join(store).exists())
-        };
         let is_member = is_member_directory(&folder.join("raft"));
         match self {
-            Self::SingleBroker => has_store() && !is_member,
+            Self::SingleBroker => has_store(&folder) && !is_member,
             Self::Member { raft_dir: None } => is_member,
             Self::Member {
                 raft_dir: Some(path),
-            } => has_store() && is_member_directory(path),
+            } => has_store(&folder) && is_member_directory(path),
         }
     }
 
@@ -94,6 +89,12 @@ pub fn is_in_use(directory: &Path) -> bool {
     entries
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))
         .any(|entry| File::open(entry.path()).is_ok_and(is_locked))
+}
+
+pub(super) fn has_store(folder: &Path) -> bool {
+    [REDB_FILE, FJALL_DIRECTORY]
+        .iter()
+        .any(|store| folder.join(store).exists())
 }
 
 /// Notes the folder of a broker that has started, unless a setting has chosen it. A node with a `storage-path` may share its

@@ -436,10 +436,20 @@ impl Settings {
         found.map_or("tcp", |listener| listener.socket.protocol())
     }
 
-    /// False only for a new site, whose embedded store has no folder yet.
+    /// Whether an earlier release may have run this site. Only an embedded store can show that none has.
     pub fn may_have_run(&self) -> bool {
-        let is_on_disk = matches!(self.storage.way, StorageWay::Redb | StorageWay::Fjall);
-        !is_on_disk || self.storage.path.exists()
+        let path = &self.storage.path;
+        !self.is_on_disk() || path.exists() && !path.join(CREATOR_FILE).exists()
+    }
+
+    /// The empty file that marks the store as this release's, if a start would create that store.
+    pub fn mark_of_new_store(&self) -> Option<PathBuf> {
+        let path = &self.storage.path;
+        (self.is_on_disk() && !kept_name::has_store(path)).then(|| path.join(CREATOR_FILE))
+    }
+
+    const fn is_on_disk(&self) -> bool {
+        matches!(self.storage.way, StorageWay::Redb | StorageWay::Fjall)
     }
 
     /// Whether the operator has set this key.
@@ -457,6 +467,8 @@ impl Settings {
         }
     }
 }
+
+const CREATOR_FILE: &str = "created-by-0.8";
 
 /// The variable that lists folders which `--check` may find empty. It is no setting.
 pub const OPTIONAL_DIRS: &str = "CORQTT_CHECK_OPTIONAL_DIRS";

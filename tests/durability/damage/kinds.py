@@ -24,6 +24,7 @@ ENGINES = {"fjall": FJALL, "redb": {"file": r"corqtt\.redb"}}
 BESIDE = {
     "lock": "LOCK",
     "reserve": "RESERVE",
+    "creator": r"created-by-0\.8",
     "findings": r"damage\.json",
     "logins": r"dashboard/state\.json",
     "users": r"dashboard/(users\.json|initial.*)",
@@ -60,7 +61,8 @@ def cases(kinds_of, quick):
     for store in ENGINES:
         for kind in kinds_of(store):
             # these have no data
-            harms = ("delete",) if kind.endswith("engine-lock") else ("truncate", "delete") if kind == "reserve" else HARMS
+            is_empty = kind.endswith(("engine-lock", "creator"))
+            harms = ("delete",) if is_empty else ("truncate", "delete") if kind == "reserve" else HARMS
             for case in ((store, kind, how, state) for how in harms for state in ("stopped", "running")):
                 yield pytest.param(*case, marks=[] if "-".join(case) in quick else [pytest.mark.full])
 

@@ -44,3 +44,14 @@ def test_a_change_is_named_where_it_can_matter(tmp_path, words, affected, unaffe
     (tmp_path / "store").mkdir()
     assert is_named(affected)
     assert unaffected is None or not is_named(unaffected)
+
+
+@pytest.mark.parametrize("way", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
+def test_a_store_that_this_release_has_created_gets_no_note(spawn, tmp_path, way):
+    flags, words = [f"--storage-way={way}", f"--storage-path={tmp_path}/store"], NOTES[0][0]
+    spawn(arguments=flags).stop()
+    assert words not in check(tmp_path, *flags)[1]
+    # as 0.7.0 has left it
+    (tmp_path / "store/created-by-0.8").unlink()
+    spawn(arguments=flags).stop()
+    assert words in check(tmp_path, *flags)[1]

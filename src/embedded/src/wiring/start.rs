@@ -72,7 +72,7 @@ impl Broker {
         let start_extension = notifier
             .starting()
             .context("cannot start the thread that extends systemd's start timeout")?;
-        let files = Files::read(settings)?;
+        let (mark, files) = (settings.mark_of_new_store(), Files::read(settings)?);
         // bind first, so that a second broker fails on the address before it touches the store or the Raft directory
         let mut certificates = Vec::new();
         let config = corqtt_node::config(settings, &mut certificates)?;
@@ -82,6 +82,8 @@ impl Broker {
         #[cfg(feature = "full")]
         let startup = Startup::begin(settings, &config, &mut certificates, &mut addresses)?;
         let running = run_shards(settings, edges, config, files, process, hooks.as_mut())?;
+        // without the mark, `--check` only says more
+        drop(mark.map(std::fs::File::create));
         let (events, mut node, node_state) = (running.events, running.node, running.node_state);
         #[cfg(feature = "full")]
         let quic = QuicListeners::start(settings, &node.config, &node.inboxes)?;
