@@ -26,8 +26,11 @@ pub(super) const NO_PEER_ANSWERS: &str = "most voters have to be up and to reach
 /// The not-ready reason of a node whose peers run, but have no link.
 pub(super) const NO_LINKS: &str = "other nodes run, but its links to them do not come up; open the UDP peer-port between all nodes, and check cluster.advertise-addr";
 pub(super) const HUNG_DISK: &str =
-    "its disk hangs; check the disks of the store and of the raft directory";
-/// The not-ready reason when there is a cluster but no leader.
+    "its disk hangs or is full, or a shard is stuck; its log says which";
+/// The not-ready reason when most voters are linked, but have no leader.
+pub(super) const ELECTING: &str =
+    "the voters are electing a leader; if this lasts, read their logs";
+/// The same when too few are.
 pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach each other; start them, or if they or their disks are gone for good, use corqtt cluster recover on a node that has its data";
 
 /// The addresses that gossip failed to join in its last attempt, and the seeds that it has ever reached.

@@ -11,8 +11,8 @@ use corqtt_port::locks::lock;
 
 use super::metrics::{CoreMetrics, PeerMetrics};
 use super::not_ready::{
-    AWAITS_PEERS, FOUNDING, HUNG_DISK, NO_CLUSTER, NO_LINKS, NO_MAJORITY, NO_PEER_ANSWERS,
-    NO_SEED_ANSWERS, WRONG_SECRET,
+    AWAITS_PEERS, ELECTING, FOUNDING, HUNG_DISK, NO_CLUSTER, NO_LINKS, NO_MAJORITY,
+    NO_PEER_ANSWERS, NO_SEED_ANSWERS, WRONG_SECRET,
 };
 use super::settings::Bootstrap;
 use super::shared::Shared;
@@ -181,6 +181,8 @@ impl Shared {
                 true => NO_SEED_ANSWERS,
                 false => NO_PEER_ANSWERS,
             }
+        } else if self.reaches_majority(|_| true) {
+            ELECTING
         } else if !self.is_new() || self.sees_cluster() {
             NO_MAJORITY
         } else if self.settings.bootstrap != Bootstrap::No

@@ -10,13 +10,15 @@ import subprocess
 import pytest
 
 from harness import DEADLINE, V5, Deadline, unique
-from harness.backup import corqtt
+from harness.backup import corqtt, url
 from harness.broker import binary
 from harness.cluster import Cluster, get
+from harness.ctl import Ctl
 from harness.faults.damage import zero
 from harness.faults.disks import STORES, needs_root, run, tmpfs
 from harness.outputs.fixtures import new_output, new_site, stack
 from harness.outputs.letters import Picky
+from harness.ports import free_ports
 from harness.recovered import Survivor, files_with
 from harness.servers.redis import Redis, store_flags
 from harness.sessions import HASTY, admitted, await_adoption, await_held, leave, resumed, sleeper
@@ -76,6 +78,26 @@ def join_anew(cluster, place):
     cluster.nodes[place] = cluster.spawn(place, env={"CORQTT_RAFT_BOOTSTRAP": "false"})
     cluster.await_ready(place)
     return cluster.nodes[place]
+
+
+@pytest.mark.full
+def test_a_survivor_names_the_lost_majority_until_it_is_recovered(pair):
+    survivor, ctl = Survivor(pair), Ctl(pair.directory, url(pair.nodes[0]))
+    pair.nodes[1].kill()
+    await_fact(lambda: "knows of no leader" in str(get(pair.nodes[0], "/readyz")), "the node has lost its majority")
+    refusal = ctl.run("remove", "node2", "--yes", status=1).stderr
+    assert "voters have to be up" in refusal and "--wait" not in refusal
+    assert ctl.json("why", "device", status=7)["findings"][0]["cause"] == "no-majority"
+    pair.kill()
+    survivor.recover("--confirm")
+    [port], answers = free_ports(1), []
+    node = pair.nodes[0] = pair.spawn(0, http=f"127.0.0.1:{port}", start_seconds=None)
+    node.http, deadline = ("127.0.0.1", port), Deadline("the recovered node is ready")
+    while not answers or answers[-1][0] != 200:
+        deadline.left()
+        with contextlib.suppress(ConnectionError):
+            answers.append(get(node, "/readyz"))
+    assert [answer for answer in answers if "have to be up" in str(answer)] == []
 
 
 def test_a_recovered_node_goes_on_alone_and_others_join_it_anew(pair):

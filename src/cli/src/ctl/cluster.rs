@@ -185,7 +185,14 @@ pub(super) fn remove(
                 return Err(Exit::Failed
                     .because(format!("{node} answers again; repeat this to let it leave")));
             }
-            let why = format!("{node} does not answer, but is not declared dead yet");
+            let why = match consequence(ctl, Method::DELETE, &path) {
+                // without a majority, nobody is declared dead
+                Err(error) if exit::status(&error) == Some(503) => match ctl.flags.wait {
+                    true => exit::describe(&error),
+                    false => return Err(error),
+                },
+                _ => format!("{node} does not answer, but is not declared dead yet"),
+            };
             return if ctl.flags.wait {
                 Ok(Progress::Waiting(why))
             } else {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Json;
+use corqtt_cluster::Proposer;
 use corqtt_codec::TopicFilter;
 use corqtt_metrics::topic_fit::Fit;
 use corqtt_port::kernel::wall_ms;
@@ -144,6 +145,8 @@ pub(super) async fn diagnose(
         bans: &bans,
         holder,
         missing_nodes: &gathered.missing,
+        lacks_majority: (sources.cluster.as_ref().map(Proposer::status))
+            .is_some_and(|status| !status.is_current() && !status.has_majority()),
         near_misses: near_misses(&sources, filters).await,
         now_ms: wall_ms(),
     };

@@ -108,6 +108,8 @@ pub(super) struct Case<'a> {
     /// The node that has the client id, by the cluster's state.
     pub(super) holder: Option<String>,
     pub(super) missing_nodes: &'a [String],
+    /// Whether the node that was asked is cut off from most voters.
+    pub(super) lacks_majority: bool,
     /// Filters that match no published topic, each with a similar topic.
     pub(super) near_misses: Vec<(String, String)>,
     /// The setting `mqtt.shared.strategy`.
@@ -375,6 +377,9 @@ impl Case<'_> {
     }
 
     fn check_session(&self, findings: &mut Findings) {
+        if self.lacks_majority {
+            findings.add(Error, "no-majority", "This node does not reach most of the cluster's voters. Without them it acknowledges no message, serves no persistent session, and adopts none. corqtt ctl status says what to do.");
+        }
         match (&self.evidence.client, &self.holder) {
             (Some(client), _) if client.online => {}
             (Some(client), _) => {
@@ -764,6 +769,7 @@ mod tests {
             bans: &[],
             holder: Some("c02".to_owned()),
             missing_nodes: &[],
+            lacks_majority: false,
             near_misses: Vec::new(),
             strategy: String::new(),
             now_ms: 0,
