@@ -138,7 +138,7 @@ impl Shared {
             }
             Failure::HungDisk(adopter) => {
                 reached("a node with a hung disk is declared dead");
-                log::warn!(node = name; "a node is dead: its disk hangs");
+                log::warn!(node = name; "a node is dead: its disk hangs or is full, or a shard is stuck");
                 failed(node, boot, adopter)
             }
             Failure::ClientsWait(adopter) => {

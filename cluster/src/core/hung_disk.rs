@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Notices that this node's disk hangs, and tells the other members, whose leader decides what follows.
+//! Notices that this node's disk hangs, and tells the other members, whose leader decides what follows. A full disk under
+//! Raft and a stuck shard count as the same.
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use corqtt_port::files::{File, Open, files};
@@ -21,6 +22,7 @@ use super::shared::Shared;
 use crate::entry::{Incarnation, NodeId};
 use crate::level::ProtocolLevel;
 use crate::machine::Machine;
+use crate::raft::full_disk::waits_for_room;
 use crate::replication::MainRaft;
 use crate::tick::{TICK, next_tick};
 
@@ -42,20 +44,29 @@ impl Shared {
         let (probes, (_stop, stopped)) = (Arc::<AtomicU64>::default(), oneshot::channel());
         main.spawn(Box::pin(probe(directories, probes.clone(), stopped)))?;
         let (mut known, mut looks, mut reporting) = (0, 0, JoinSet::new());
+        let mut awaited_shards = false;
         loop {
             next_tick(LOOK_PERIOD).await;
             let ended = probes.load(Relaxed);
-            if std::mem::replace(&mut known, ended) != ended {
+            let hand_overs = self.hand_overs.get().and_then(Weak::upgrade);
+            // a single look may fall into a request
+            let awaits_shards = hand_overs.is_some_and(|hand_overs| hand_overs.awaits_shards());
+            let is_stuck = std::mem::replace(&mut awaited_shards, awaits_shards) && awaits_shards;
+            let fault = if waits_for_room(&self.settings.directory) {
+                "disk has no room for raft; free some space"
+            } else if is_stuck {
+                "shards do not all answer; restart the node"
+            } else if std::mem::replace(&mut known, ended) == ended {
+                "disk hangs; check the disks of the store and of the raft directory"
+            } else {
                 if std::mem::take(&mut looks) >= LOOKS_MAX {
-                    log::info!("this node's disk works again");
+                    log::info!("this node works again");
                 }
                 continue;
-            }
+            };
             looks = looks.saturating_add(1);
             if looks == LOOKS_MAX {
-                log::error!(
-                    "this node's disk hangs: the other nodes adopt its sessions if they can; check the disks of the store and of the raft directory"
-                );
+                log::error!("this node's {fault}; the other nodes adopt its sessions if they can");
             }
             if looks >= LOOKS_MAX {
                 while reporting.try_join_next().is_some() {}

@@ -59,6 +59,9 @@ pub(crate) trait HandOverService: Send + Sync {
     /// How many of the clients that were connected to `holder` wait at this node for their sessions.
     fn clients_waiting_for(&self, holder: NodeId) -> usize;
 
+    /// Whether a shard has yet to answer the periodic request, which needs no store and no other node.
+    fn awaits_shards(&self) -> bool;
+
     /// See [`super::Proposer::unadopted_for_room`].
     fn unadopted_for_room(&self) -> Vec<String>;
 

@@ -36,7 +36,7 @@ mod waits;
 mod wills;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -121,6 +121,7 @@ pub struct HandOvers {
     bridge_order: bridge_order::BridgeOrder,
     /// The shards can drop all their forwarding records once all messages matched below this log index have arrived.
     forwarding_until: AtomicU64,
+    is_tidying: AtomicBool,
     will_wait: Mutex<wills::DueWillWait>,
     /// A log index by which this node's current incarnation had begun.
     begun_by: AtomicU64,
@@ -276,6 +277,10 @@ impl HandOverService for HandOvers {
         self.waits.clients_of(holder)
     }
 
+    fn awaits_shards(&self) -> bool {
+        self.is_tidying.load(Ordering::Relaxed)
+    }
+
     fn unadopted_for_room(&self) -> Vec<String> {
         self.adoptions_without_room()
     }
@@ -304,6 +309,7 @@ impl HandOvers {
             bypass: bypass::Bypass::default(),
             bridge_order: bridge_order::BridgeOrder::default(),
             forwarding_until: AtomicU64::new(0),
+            is_tidying: AtomicBool::new(false),
             will_wait: Mutex::default(),
             begun_by: AtomicU64::new(0),
             full: Mutex::default(),
@@ -464,7 +470,9 @@ impl HandOvers {
             self.pages.forget_old_waiting();
             self.pages.payloads.forget_old();
             if self.has_current_tables() {
+                self.is_tidying.store(true, Ordering::Relaxed);
                 let left = self.tidy().await;
+                self.is_tidying.store(false, Ordering::Relaxed);
                 self.forwarding_until.store(left.until, Ordering::Relaxed);
                 self.horizon.note_full(left.is_full);
                 if left.is_full {

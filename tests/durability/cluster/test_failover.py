@@ -2,8 +2,10 @@
 """A node that has failed is adopted without `dead-node-timeout`, and one that has not keeps its sessions."""
 
 import contextlib
+import ctypes
 import os
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -12,7 +14,18 @@ from harness.cluster import get
 from harness.faults.failover import ROLES, announce_crash, fail_over, hang, three_nodes
 from harness.faults.nodes import PLACES, follower, stopped
 from harness.servers.redis import store_flags
-from harness.sessions import ADOPTION_SECONDS, admitted, asking, is_logged, is_unanswered, payloads_so_far, sleeper, throughout
+from harness.sessions import (
+    ADOPTION_SECONDS,
+    admitted,
+    asking,
+    await_adoption,
+    is_logged,
+    is_unanswered,
+    payloads_so_far,
+    resumed,
+    sleeper,
+    throughout,
+)
 from harness.wire import CONNACK, opened, will_of
 
 FULL = pytest.mark.full
@@ -99,6 +112,38 @@ def test_a_hung_node_says_so_and_gets_its_store_back_when_its_disk_works_again(t
         cluster.await_copies(place, ADOPTION_SECONDS)
 
 
+@contextlib.contextmanager
+def stuck(node, thread):
+    """Stops one thread of a node, as a debugger does."""
+    seize, interrupt, detach, of_any_thread = 0x4206, 0x4207, 17, 0x40000000
+    names = Path(f"/proc/{node.process.pid}/task").glob("*/comm")
+    [task] = (int(name.parent.name) for name in names if name.read_text() == f"{thread}\n")
+    ptrace = ctypes.CDLL(None).ptrace
+    if ptrace(seize, task, None, None):
+        pytest.skip("needs ptrace")
+    ptrace(interrupt, task, None, None)
+    os.waitpid(task, of_any_thread)
+    try:
+        yield
+    finally:
+        ptrace(detach, task, None, None)
+
+
+@FULL
+def test_a_node_with_a_stuck_shard_is_adopted_and_returns_when_that_goes_on(tmp_path):
+    with three_nodes(tmp_path, cluster=dict(PATIENT)) as cluster:
+        place, topic = follower(cluster), unique("t/")
+        node, other = cluster.nodes[place], cluster.nodes[place - 1]
+        name = sleeper(node, topic)
+        with stuck(node, "shard-0"):
+            assert opened(other)[0].publish(topic, b"queued", qos=1).reason == 0
+            node.await_line("this node's shards do not all answer")
+            await_adoption(cluster, place)
+            assert resumed(other, V5, name).expect_message().payload == b"queued"
+        node.await_lines(lambda _: node.starts == 2, "the node begins anew", ADOPTION_SECONDS)
+        cluster.await_copies(place, ADOPTION_SECONDS)
+
+
 @FULL
 def test_disks_that_hang_together_cost_no_node(tmp_path):
     with three_nodes(tmp_path) as cluster:
@@ -112,7 +157,7 @@ def test_disks_that_hang_together_cost_no_node(tmp_path):
         for place in PLACES:
             hang(cluster, place, False)
         for node in cluster.nodes:
-            node.await_line("this node's disk works again")
+            node.await_line("this node works again")
         for client in clients:
             assert client.publish(unique("t/"), qos=1, retain=True).reason < 0x80
         assert not is_logged(cluster, "a node is dead")

@@ -9,8 +9,8 @@ from harness import V5, Deadline, unique
 from harness.cluster import get
 from harness.faults.keeping import READY_SECONDS
 from harness.faults.losses import fill, small_disks
-from harness.sessions import ADOPTION_SECONDS, HASTY, admitted, await_adoption, payloads_so_far, resumed, sleeper
-from harness.wire import properties, publish
+from harness.sessions import ADOPTION_SECONDS, HASTY, admitted, await_adoption, is_logged, payloads_so_far, resumed, sleeper
+from harness.wire import opened, properties, publish, will_of
 
 pytestmark = pytest.mark.full
 # a node that can be adopted exits after 10
@@ -55,6 +55,22 @@ def test_a_node_whose_disk_takes_no_commit_exits_and_is_adopted(tmp_path, store)
         cluster.nodes[2] = cluster.spawn(2, start_seconds=ADOPTION_SECONDS)
         cluster.await_copies(2, ADOPTION_SECONDS)
         resumed(cluster.nodes[2], V5, name)
+
+
+def test_a_node_whose_raft_log_has_no_room_is_adopted_and_returns_with_room(tmp_path):
+    with small_disks(tmp_path, [2], "16m", "raft", store="fjall", cluster={"dead-node-timeout": "300s"}) as cluster:
+        (first, _, third), topic = cluster.nodes, unique("t/")
+        name, publisher = sleeper(third, topic), clean_client(first)
+        assert publisher.publish(topic, b"queued", qos=1).reason == 0
+        filler, deadline = fill(cluster.directory / "2/raft"), Deadline("the log has used up its file")
+        while not is_logged(cluster, "no room for raft"):
+            opened(first, V5, unique("c"), will=will_of(V5, "will", bytes(3000)))[0].close()
+            deadline.left()
+        assert resumed(first, V5, name).expect_message().payload == b"queued"
+        assert "or is full" in get(third, "/readyz")[1]["detail"]
+        filler.unlink()
+        third.await_lines(lambda _: third.starts == 2, "the node begins anew", ADOPTION_SECONDS)
+        cluster.await_copies(2, ADOPTION_SECONDS)
 
 
 @pytest.mark.parametrize("obstacle", ["full", "down"])

@@ -60,12 +60,12 @@ def replicas_on_and_off(cluster, place):
 
 
 @contextlib.contextmanager
-def small_disks(parent, places, size="512m", **settings):
-    """Three nodes, of which these have their stores on a small tmpfs. Needs root."""
+def small_disks(parent, places, size="512m", folder="store", **settings):
+    """Three nodes, of which these have their stores, or another folder, on a small tmpfs. Needs root."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent))).resolve()
         for place in places:
-            (path := directory / str(place) / "store").mkdir(parents=True)
+            (path := directory / str(place) / folder).mkdir(parents=True)
             subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", path], check=True)
             stack.callback(subprocess.run, ["umount", path], check=True)
         cluster = Cluster(3, directory=directory, level="info", at_once=True, **settings)

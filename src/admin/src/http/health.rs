@@ -148,7 +148,7 @@ pub(super) fn cluster_readiness(status: &CoreStatus) -> Result<Value, Failure> {
     let (reached, voters) = status.voters_reached();
     if !status.is_current() {
         let detail = match leader {
-            _ if status.has_hung_disk => "this node has no lease, and its disk hangs".to_owned(),
+            _ if status.has_hung_disk => "this node has no lease, and its disk hangs or is full, or a shard is stuck".to_owned(),
             Some(name) => format!(
                 "this node's copy of the cluster's table is not current; {name} leads, as far as it knows"
             ),
