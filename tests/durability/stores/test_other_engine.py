@@ -8,6 +8,7 @@ import pytest
 from harness import V5
 from harness.backup import corqtt
 from harness.broker import ExitedAtStart
+from harness.cluster import running
 from harness.command_line import check
 from harness.sessions import resumed, sleeper
 
@@ -35,3 +36,16 @@ def test_a_trial_of_the_other_engine_hides_no_data(spawn, tmp_path, monkeypatch,
     corqtt("store", "load", dump, path, f"--storage-way={other}")
     assert_refused("both a fjall and a redb store; name the one with your data in --storage-way")
     resumed(spawn(arguments=[path, f"--storage-way={other}"]), V5, name).close()
+
+
+@pytest.mark.full
+def test_a_node_does_not_start_on_the_other_engine_and_keeps_its_sessions(tmp_path):
+    with running(tmp_path, store="redb") as cluster:
+        name = sleeper(cluster.nodes[2], "t")
+        cluster.nodes[2].stop()
+        cluster.store = "fjall"
+        with pytest.raises(ExitedAtStart, match="would start empty beside it"):
+            cluster.spawn(2)
+        cluster.store = "redb"
+        cluster.bring_back(2)
+        resumed(cluster.nodes[2], V5, name).close()

@@ -12,6 +12,7 @@ from harness.backup import corqtt
 from harness.client import World
 from harness.cluster import get
 from harness.servers.redis import Redis, store_flags
+from harness.site import Site
 from harness.traffic.backlog import (
     ENDED_MEMBER,
     QUEUED_BYTES,
@@ -123,13 +124,14 @@ def test_new_messages_stay_behind_a_queue_that_drains(store, qos):
 
 @pytest.mark.full
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("store", ["fjall"], indirect=True)
-def test_one_queue_may_take_all_of_queued_bytes(store):
-    broker, numbers = store.start({"queued-bytes": "2GiB"}, env=None), range(1100)
-    consumer = Consumer().begin(broker, "t").leave()
-    Producer(broker).fill("t", numbers, sizes=[MIB])
-    assert dropped(broker) == 0
-    assert consumer.resume(broker).drain(broker) == list(numbers)
+@pytest.mark.parametrize("size", [1, 3])
+def test_one_queue_may_take_all_of_queued_bytes(tmp_path, size):
+    with Site(tmp_path / "site", size, {"mqtt": {"limits": {"queued-bytes": "2GiB"}}}) as site:
+        holder, numbers = site.nodes[0], range(1100)
+        consumer = Consumer().begin(holder, "t").leave()
+        Producer(site.nodes[-1]).fill("t", numbers, sizes=[MIB])
+        assert sum(map(dropped, site.nodes)) == 0
+        assert consumer.resume(holder).drain(holder) == list(numbers)
 
 
 @stores("fjall")

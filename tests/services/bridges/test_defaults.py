@@ -78,12 +78,13 @@ def test_the_client_id_stays_when_the_node_is_renamed(bed):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["original", "copy"], ids=["alike", "renamed"])
-def test_a_site_and_its_running_copy_end_with_different_ids(bed, name):
-    remote = bed.broker()
-    conf = yaml.safe_dump({"mqtt": {"bridges": [bridge(remote.bridge_port, rule("cmd", "in"))]}})
+@pytest.mark.parametrize(("name", "size"), [("original", 1), ("copy", 1), ("original", 3)], ids=["alike", "renamed", "three-nodes"])
+def test_a_site_and_its_running_copy_end_with_different_ids(bed, name, size):
+    remotes = BridgeSite(bed, size).nodes
 
     def start(folder, node):
+        port = remotes[0 if folder == "original" else -1].endpoint.port
+        conf = yaml.safe_dump({"mqtt": {"bridges": [bridge(port, rule("cmd", "in"))]}})
         arguments = ["--storage-way=fjall", f"--storage-path={bed.directory / folder}", f"--node-name={node}"]
         site = SpawnedBroker(conf=conf, arguments=arguments)
         bed.callback(site.kill)
@@ -99,7 +100,7 @@ def test_a_site_and_its_running_copy_end_with_different_ids(bed, name):
     await_fact(lambda: len(set(ids())) == 2, "one has taken a new id", 60)
     settled = ids()
     assert first == settled[0] if name == "copy" else first in settled
-    receivers, there = [bed.client(site, "cmd") for site in sites], bed.client(remote)
+    receivers, there = [bed.client(site, "cmd") for site in sites], bed.client(remotes[0])
     for number in range(20):
         there.publish("cmd", b"%d" % number, qos=1)
     for receiver in receivers:

@@ -9,6 +9,7 @@ from harness.bridges.testbed import until
 from harness.login import first_login
 from harness.problems import LETTERS, await_problem, letters
 from harness.waiting import await_fact
+from services.bridges.sites import SIZES, BridgeSite
 
 HUB = "bridge/hub"
 
@@ -83,14 +84,16 @@ def test_what_no_rule_has_ever_asked_for_is_no_dead_letter(bed):
     [(V311, [rule("req"), rule("res", "in"), rule("other", "both")]), (V5, [rule("#", "both")])],
     ids=["no-way-back", "marked"],
 )
-def test_a_client_that_polls_is_not_taken_for_a_loop(bed, version, rules):
+@pytest.mark.parametrize("size", SIZES)
+def test_a_client_that_polls_is_not_taken_for_a_loop(bed, version, rules, size):
     remote = bed.broker()
-    site = bed.site(bridge(remote.bridge_port, *rules, version=version))
-    client, service = bed.client(site, "res"), bed.client(remote, "req")
+    site = BridgeSite(bed, size, bridge(remote.bridge_port, *rules, version=version))
+    site.report()
+    client, service = bed.client(site.other_node(), "res"), bed.client(remote, "req")
     for _ in range(200):
         client.publish("req", b"get", qos=1)
         service.receive()
         service.publish("res", b"ok", qos=1)
         client.receive()
-    found = report(site, lambda found: found["in"]["messages"] == 200)
+    found = site.report(lambda found: found["in"]["messages"] == 200)
     assert (found["out"]["skipped"]["loop"], found["in"]["skipped"]["loop"]) == (0, 0)
