@@ -11,27 +11,32 @@ use rustix::time::{
     timerfd_settime,
 };
 use tokio::net::unix::pipe;
-use tokio::sync::watch;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 /// The period of checks that run while nothing happens. Longer ones are multiples of it.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
 
+/// A task that the first tick after this time wakes.
+type Sleeper = (Instant, oneshot::Sender<()>);
+
 thread_local! {
-    /// The time of the last tick, on a thread that has called [`start_ticker`].
-    static TICKS: RefCell<Option<watch::Receiver<Instant>>> = const { RefCell::new(None) };
+    /// `None` on a thread without a [ticker](start_ticker).
+    static SLEEPERS: RefCell<Option<Vec<Sleeper>>> = const { RefCell::new(None) };
 }
 
 /// Takes this thread's ticks from one kernel timer. A sleep of Tokio that is longer than 64 ms wakes the thread twice, the first
 /// time only to move within the timer wheel.
 pub(crate) fn start_ticker() {
-    let (ticked, ticks) = watch::channel(Instant::now());
-    TICKS.set(Some(ticks));
-    // after an error, `next_tick` sleeps by itself
-    tokio::spawn(async move { drop(tick(&ticked).await) });
+    SLEEPERS.set(Some(Vec::new()));
+    tokio::spawn(async {
+        // after an error, `next_tick` sleeps by itself
+        drop(tick().await);
+        SLEEPERS.set(None);
+    });
 }
 
-async fn tick(ticked: &watch::Sender<Instant>) -> io::Result<()> {
+async fn tick() -> io::Result<()> {
     let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
     // a pipe's end is Tokio's only safe way to wait for any descriptor
     let timer = pipe::Receiver::from_owned_fd_unchecked(timer)?;
@@ -47,8 +52,27 @@ async fn tick(ticked: &watch::Sender<Instant>) -> io::Result<()> {
         timer.readable().await?;
         // clears the readiness without a system call
         let _ = timer.try_io(|| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
-        ticked.send_replace(Instant::now());
+        wake_sleepers(Instant::now());
     }
+}
+
+fn wake_sleepers(now: Instant) {
+    SLEEPERS.with_borrow_mut(|sleepers| {
+        let Some(sleepers) = sleepers else { return };
+        for (_, wake) in sleepers.extract_if(.., |(after, _)| *after < now) {
+            // the sleep may have been dropped
+            let _ = wake.send(());
+        }
+    });
+}
+
+/// `None` on a thread without a ticker.
+fn add_sleeper(after: Instant) -> Option<oneshot::Receiver<()>> {
+    let (wake, woken) = oneshot::channel();
+    SLEEPERS.with_borrow_mut(|sleepers| {
+        sleepers.as_mut()?.push((after, wake));
+        Some(woken)
+    })
 }
 
 /// Sleeps until the wall clock is at a multiple of `period`. Nodes with synchronised clocks then wake together too, and their
@@ -56,10 +80,10 @@ async fn tick(ticked: &watch::Sender<Instant>) -> io::Result<()> {
 pub(crate) async fn next_tick(period: Duration) {
     let (now, left) = (Instant::now(), until_tick(wall_ns(), period));
     // the ticker reads the clocks by itself, so its tick can come a little earlier
-    let is_due = |at: &Instant| *at > now + left.saturating_sub(TICK / 16);
+    let after = now + left.saturating_sub(TICK / 16);
     if period.as_nanos().is_multiple_of(TICK.as_nanos())
-        && let Some(mut ticks) = TICKS.with_borrow(Clone::clone)
-        && ticks.wait_for(is_due).await.is_ok()
+        && let Some(woken) = add_sleeper(after)
+        && woken.await.is_ok()
     {
         return;
     }
@@ -90,13 +114,13 @@ mod tests {
     #[tokio::test]
     async fn the_ticker_ends_sleeps_without_tokios_timers() {
         start_ticker();
-        let (began, mut ticks) = (
-            Instant::now(),
-            TICKS.with_borrow(Clone::clone).expect("a ticker"),
-        );
+        let began = Instant::now();
         for _ in 0..5 {
             next_tick(TICK).await;
-            assert!(ticks.borrow_and_update().has_changed());
+            assert_eq!(
+                SLEEPERS.with_borrow(|all| all.as_ref().map(Vec::len)),
+                Some(0)
+            );
         }
         assert!(began.elapsed() > 3 * TICK);
         let parks = tokio::runtime::Handle::current()
