@@ -18,6 +18,8 @@ use super::{Consensus, RaftFailure};
 const GAP: Duration = Duration::from_millis(50);
 /// The members ask for their leases at the same [tick](crate::tick), so a confirmation waits this long for the other requests.
 const GATHER: Duration = Duration::from_millis(2);
+/// A confirmation that begins this close to a heartbeat's time replaces that heartbeat.
+const NEAR: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 struct Confirmation {
@@ -38,6 +40,12 @@ impl Confirmations {
             consensus.confirm().await
         };
         shared.index.get_or_init(run).await.clone()
+    }
+
+    /// Whether a confirmation has just begun, or is about to.
+    pub(super) fn is_near(&self, now: Instant) -> bool {
+        let begins = lock(&self.0).as_ref().map(|latest| latest.begins);
+        begins.is_some_and(|begins| begins < now + NEAR && now < begins + NEAR)
     }
 
     /// The confirmation for a request that arrives at `now`.
@@ -66,5 +74,15 @@ mod tests {
         let begins = joined.each_ref().map(|confirmation| confirmation.begins);
         assert_eq!(begins, [2, 2, 52, 52, 102, 502].map(at));
         assert!(Arc::ptr_eq(&joined[2], &joined[3]));
+    }
+
+    #[test]
+    fn only_a_confirmation_at_about_its_time_replaces_a_heartbeat() {
+        let (confirmations, start) = (Confirmations::default(), Instant::now());
+        let at = |ms| start + Duration::from_millis(ms);
+        assert!(!confirmations.is_near(start));
+        confirmations.join(at(100));
+        let near = [60, 100, 105, 150].map(|ms| confirmations.is_near(at(ms)));
+        assert_eq!(near, [false, true, true, false]);
     }
 }

@@ -20,6 +20,7 @@ use openraft::{
 use tokio::task::JoinSet;
 
 use super::compaction::{Compaction, SNAPSHOT_ENTRIES, SNAPSHOT_REST};
+use super::confirmations::Confirmations;
 use super::history::HistoryGuard;
 use super::incoming_snapshot::IncomingSnapshot;
 use super::network::{self, InvalidQuestion, Network, Peers};
@@ -111,6 +112,7 @@ impl Openraft {
         directory: &Path,
         timing: RaftTiming,
         peers: Arc<Peers>,
+        confirmations: Arc<Confirmations>,
         on_applied: Box<dyn FnMut(Applied) + Send + Sync>,
     ) -> Result<Self, StartError> {
         let log = LogStore::open(directory)?;
@@ -145,7 +147,13 @@ impl Openraft {
             .map_err(|error| StartError(format!("raft cannot start: {error}")))?;
         let mut tasks = JoinSet::new();
         tasks.spawn(allow_elections(raft.clone(), timing));
-        let maintaining = maintain(raft.clone(), tables.clone(), synced.clone(), timing);
+        let maintaining = maintain(
+            raft.clone(),
+            tables.clone(),
+            synced.clone(),
+            confirmations,
+            timing,
+        );
         // the task fails only when Raft has stopped, which every other caller learns too
         tasks.spawn(async { drop(maintaining.await) });
         Ok(Self {
@@ -193,29 +201,34 @@ async fn allow_elections(raft: Raft, timing: RaftTiming) {
     raft.runtime_config().elect(true);
 }
 
-/// Sends a leader's heartbeats, has a removed leader step down, and compacts the log, until Raft has stopped or the log has failed.
+/// Sends a leader's heartbeats, has a removed leader step down, and compacts the log, until the log has failed.
 async fn maintain(
     raft: Raft,
     tables: Tables,
     synced: Synced,
+    confirmations: Arc<Confirmations>,
     timing: RaftTiming,
 ) -> Result<(), Fatal<Types>> {
     let (mut purged_behind, mut rest) = (None, Rest::new());
+    let metrics = raft.metrics();
     loop {
         next_tick(timing.heartbeat_period()).await;
         if synced.failure().is_some() {
             // openraft would notice only at its next commit or vote; it never returns an error here
             drop(raft.shutdown().await);
+            return Ok(());
         }
-        // does nothing on a follower
-        raft.trigger().heartbeat().await?;
-        step_down_if_removed(&raft).await?;
+        let leads = metrics.borrow_watched().state.is_leader();
+        if leads {
+            send_heartbeat(&raft, &confirmations).await?;
+            step_down_if_removed(&raft).await?;
+        }
         let written_bytes = tables.compaction(Compaction::bytes_since_snapshot);
         let is_at_rest = rest.poll_at_rest(written_bytes, SNAPSHOT_REST);
         if tables.compaction(|compaction| compaction.is_snapshot_due(is_at_rest)) {
             raft.trigger().snapshot().await?;
         }
-        let snapshot = raft.metrics().borrow_watched().snapshot;
+        let snapshot = metrics.borrow_watched().snapshot;
         if snapshot != purged_behind
             && let Some(index) = tables.compaction(Compaction::purgeable)
         {
@@ -224,6 +237,18 @@ async fn maintain(
             purged_behind = snapshot;
         }
     }
+}
+
+/// Sends a heartbeat, unless a confirmation does that at this tick.
+async fn send_heartbeat(raft: &Raft, confirmations: &Confirmations) -> Result<(), Fatal<Types>> {
+    // lets the tick's other tasks ask for their confirmation first
+    tokio::task::yield_now().await;
+    let members = raft.metrics().borrow_watched().membership_config.clone();
+    // a sole voter confirms itself, and sends its learners nothing for that
+    if members.voter_ids().count() > 1 && confirmations.is_near(tokio::time::Instant::now()) {
+        return Ok(());
+    }
+    raft.trigger().heartbeat().await
 }
 
 /// Ends the leadership of a node that has applied its own removal from Raft, so that the others elect a leader.

@@ -66,9 +66,19 @@ impl RaftNode {
         peers: Arc<Peers>,
         on_applied: Box<dyn FnMut(Applied) + Send + Sync>,
     ) -> Result<Self, StartError> {
-        let raft = Openraft::start(me, directory, timing, peers.clone(), on_applied).await?;
+        let confirmations = Arc::<Confirmations>::default();
+        let raft = Openraft::start(
+            me,
+            directory,
+            timing,
+            peers.clone(),
+            confirmations.clone(),
+            on_applied,
+        )
+        .await?;
         Ok(Self {
             timing,
+            confirmations,
             ..Self::over(me, peers, Arc::new(raft))
         })
     }
