@@ -4,6 +4,7 @@
 //! A member is dialled however long it is silent, unless it has stopped on purpose or a new node has taken its name.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use compact_str::CompactString;
 use corqtt_port::locks::lock;
 use corqtt_quic::Endpoint;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, interval, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::accept::Called;
 use super::dial::Dialling;
@@ -26,7 +27,7 @@ use crate::entry::NodeId;
 use crate::gossip::{Event, NodeMetadata};
 use crate::machine::Machine;
 use crate::threads::run_blocking;
-use crate::tick::{TICK, next_tick};
+use crate::tick::next_tick;
 
 /// How often gossip rejoins the seeds and the members that are not seen alive, and silent non-members are forgotten.
 const TEND_PERIOD: Duration = Duration::from_secs(2);
@@ -50,7 +51,7 @@ impl Shared {
             carrier: self.carrier(),
         });
         let began = Instant::now();
-        let mut looks = interval(TEND_PERIOD);
+        let mut look = pin!(next_tick(TEND_PERIOD));
         // separate from the record of failed handshakes, so that a node that was logged for a wrong secret is logged again
         // for a wrong cluster
         let refused = Strangers::default();
@@ -62,7 +63,8 @@ impl Shared {
                     dialling.handle_incoming_link(node, links);
                     continue;
                 }
-                _ = looks.tick() => {
+                () = &mut look => {
+                    look.set(next_tick(TEND_PERIOD));
                     if let Some(members) = self.members() {
                         let (now, dead_node) = (Instant::now(), self.settings.timeouts.dead_node);
                         let is_there = |node: NodeId| {
@@ -189,7 +191,7 @@ impl Shared {
                     log::warn!(error:% = error; "the raft directory cannot be written: the next start needs a seed");
                 }
             }
-            next_tick(TICK).await;
+            self.next_check().await;
         }
     }
 

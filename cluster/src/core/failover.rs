@@ -59,8 +59,13 @@ impl Shared {
             if let Some((member, failure)) = failed {
                 self.declare_failed(member, failure).await;
             }
-            let is_calm = suspects.is_empty();
-            next_tick(if is_calm { TICK } else { SUSPICION_PERIOD }).await;
+            if !suspects.is_empty() {
+                next_tick(SUSPICION_PERIOD).await;
+            } else if self.raft.leader() == Some(self.me) {
+                next_tick(TICK).await;
+            } else {
+                self.next_check().await;
+            }
         }
     }
 

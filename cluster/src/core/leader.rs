@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use corqtt_port::locks::lock;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::deaths::{self, Deaths};
 use super::not_ready::Leaderless;
@@ -19,7 +19,6 @@ use crate::entry::{Entry, NodeId, Timeouts};
 use crate::lease::LEASES_TO_SETTLE;
 use crate::machine::NodeRow;
 use crate::raft::RaftFailure;
-use crate::tick::{TICK, next_tick};
 
 /// A learner that lacks no more entries than this has caught up.
 const BEHIND_MAX: u64 = 1000;
@@ -50,11 +49,11 @@ impl Shared {
                 log::info!(leader = name.as_str(); "found raft leader");
             }
             led_by = leader;
-            next_tick(TICK).await;
+            self.next_check().await;
         }
     }
 
-    /// Tracks dead members, and while this node leads makes at most one change of the membership per tick.
+    /// Tracks dead members, and while this node leads makes at most one change of the membership per check.
     pub(super) async fn lead(self: Arc<Self>) {
         let began = Instant::now();
         let mut deaths = Deaths::default();
@@ -68,7 +67,7 @@ impl Shared {
             {
                 log::debug!(cause:% = cause; "a membership change failed, retrying");
             }
-            next_tick(TICK).await;
+            self.next_check().await;
         }
     }
 
@@ -103,7 +102,8 @@ impl Shared {
             return self.raft.set_voters(&voters, true).await;
         }
         // stale tables would make new members look removed; `Announcer::catch_up` raises the level
-        let index = self.raft.confirmed_index(TRY_MAX).await?;
+        let confirming = timeout(TRY_MAX, self.raft.confirm_together());
+        let index = confirming.await.map_err(|_| RaftFailure::NoLeader)??;
         if *self.applied.borrow() < index || !self.has_minimum_level() {
             return Ok(());
         }

@@ -15,6 +15,7 @@ mod announce;
 mod backup;
 mod broken_links;
 mod callers;
+mod calm;
 mod comparison;
 mod damage;
 mod deaths;

@@ -146,6 +146,7 @@ pub async fn begin(
         peers,
         hello,
         heard: Mutex::default(),
+        checks: watch::Sender::default(),
         starts: Mutex::default(),
         totals: LinkTotals::default(),
         broken_links: BrokenLinks::default(),
@@ -284,6 +285,7 @@ impl Opened {
                 .dial_discovered_nodes(self.events, called, endpoint.clone()),
         );
         tasks.spawn(shared.clone().keep_joining_gossip(gossip.clone()));
+        tasks.spawn(shared.clone().time_checks());
         tasks.spawn(shared.clone().remember());
         tasks.spawn(shared.clone().keep_directing());
         tasks.spawn(

@@ -67,6 +67,8 @@ pub(super) struct Shared {
     /// When each peer last showed a sign of life.
     pub(super) heard: Mutex<BTreeMap<NodeId, Instant>>,
     pub(super) detector: Mutex<Detector>,
+    /// Sent when the periodic checks are due, with whether the cluster is [calm](super::calm).
+    pub(super) checks: watch::Sender<bool>,
     pub(super) starts: Mutex<Starts>,
     pub(super) totals: LinkTotals,
     pub(super) broken_links: BrokenLinks,

@@ -22,13 +22,14 @@ use crate::entry::{Entry, NodeId};
 use crate::machine::{Answer, Machine, NodeRow, Role};
 use crate::raft::{Peers, RaftFailure, RaftNode, network};
 use crate::replication::{MainRaft, Readiness, Replication, View};
-use crate::tick::{TICK, next_tick};
+use crate::tick::next_tick;
 
 /// `cluster.replicas` of a new cluster with embedded stores.
 pub const DEFAULT_REPLICAS: u8 = 3;
 /// While views change, one is made this often. One is also made at once after a death or the change of a record.
 const VIEW_PERIOD: Duration = Duration::from_millis(100);
-/// Each view wakes all replicas. One that has not changed for `REST_AFTER` is therefore repeated only at the first tick after `REST_PERIOD`.
+/// Each view wakes all replicas. One that has not changed for `REST_AFTER` is therefore repeated only at the first check after
+/// `REST_PERIOD`, and at each of the rare checks of a calm cluster.
 const REST_AFTER: Duration = Duration::from_secs(2);
 const REST_PERIOD: Duration = Duration::from_millis(900);
 
@@ -141,6 +142,7 @@ impl Shared {
         let (began, mut dead, mut unlinked) = (Instant::now(), Since::default(), Since::default());
         let version = |tables: &Machine| (tables.latest_record_version(), tables.last_death());
         let (mut last, mut changed_at, mut shown_at) = (None, began, began);
+        let mut is_calm = false;
         loop {
             let shown = self.raft.look(version);
             if let Some(mut view) = self.raft.look(|tables| View::new(self.me, tables)) {
@@ -164,20 +166,23 @@ impl Shared {
                 if last.as_ref() != Some(&view) {
                     (last, changed_at) = (Some(view.clone()), Instant::now());
                 }
-                if changed_at.elapsed() < REST_AFTER || shown_at.elapsed() >= REST_PERIOD {
+                if is_calm || changed_at.elapsed() < REST_AFTER || shown_at.elapsed() >= REST_PERIOD
+                {
                     shown_at = Instant::now();
                     replication.update(main, view)?;
                 }
             }
             let is_at_rest = changed_at.elapsed() >= REST_AFTER;
             let changed = self.await_tables(|tables| (version(tables) != shown).then_some(()));
-            tokio::select! {
+            is_calm = tokio::select! {
                 biased;
-                changed = changed => if changed.is_none() {
-                    return Ok(());
+                changed = changed => match changed {
+                    Some(()) => false,
+                    None => return Ok(()),
                 },
-                () = next_tick(if is_at_rest { TICK } else { VIEW_PERIOD }) => {}
-            }
+                is_calm = self.next_check(), if is_at_rest => is_calm,
+                () = next_tick(VIEW_PERIOD), if !is_at_rest => false,
+            };
         }
     }
 

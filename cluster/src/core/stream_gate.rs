@@ -6,7 +6,6 @@
 use super::shared::Shared;
 use crate::entry::NodeId;
 use crate::replication::Readiness;
-use crate::tick::{TICK, next_tick};
 
 impl Shared {
     /// Waits until messages may be exchanged with `peer`, or with `is_open` false until they may not.
@@ -30,7 +29,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 Ok(()) = readiness.changed() => {}
-                () = next_tick(TICK) => {}
+                _ = self.next_check() => {}
             }
         }
     }

@@ -17,7 +17,7 @@ use super::{HandOvers, TIDY_PERIOD};
 use crate::entry::NodeId;
 use crate::machine::Machine;
 use crate::threads::run_blocking;
-use crate::tick::{TICK, next_tick};
+use crate::tick::next_tick;
 
 /// How often the members are looked at while one of them is dead or unlinked.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
@@ -35,8 +35,10 @@ impl HandOvers {
         let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
         loop {
             let is_away = |node: &NodeId| !self.is_linked(*node) || self.died_at(*node).is_some();
-            let is_calm = !self.proposer.others().iter().any(is_away);
-            next_tick(if is_calm { TICK } else { LOOK_PERIOD }).await;
+            match self.proposer.others().iter().any(is_away) {
+                true => next_tick(LOOK_PERIOD).await,
+                false => self.proposer.next_check().await,
+            }
             watched.retain(|_, task| !task.is_finished());
             let others = self.proposer.others().into_iter();
             for node in others.filter(|node| self.is_adopter_of(*node)) {

@@ -11,14 +11,12 @@ use std::time::Duration;
 use corqtt_cluster::{NodeId, NodeRow, Proposer};
 use corqtt_shards::outputs::{Level, Outputs, Pressure};
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 const FORMAT: u8 = 1;
 /// A record has a level's position in this list.
 const LEVELS: [Level; 3] = [Level::Open, Level::Tight, Level::Full];
 const PERIOD: Duration = Duration::from_millis(50);
-/// For a node without such outputs, and for changes of the members.
-const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// A further tenant of an output has the level of all tenants, which is full at the output's limit.
 const TENANTS_MAX: usize = 64;
 /// Bounds the names in a record.
@@ -51,7 +49,10 @@ async fn publish(cluster: Proposer, outputs: Arc<Outputs>) {
             // without a majority, the next period tries again
             let _ = cluster.set_record(&key, value, version).await;
         }
-        sleep(if all.is_empty() { IDLE_PERIOD } else { PERIOD }).await;
+        match all.is_empty() {
+            true => cluster.next_check().await,
+            false => sleep(PERIOD).await,
+        }
     }
 }
 
@@ -68,8 +69,13 @@ async fn follow(cluster: Proposer, outputs: Arc<Outputs>) {
             }
         }
         outputs.set_remote(merged);
-        if let Ok(Err(_)) = timeout(IDLE_PERIOD, records.changed()).await {
-            return;
+        tokio::select! {
+            biased;
+            changed = records.changed() => if changed.is_err() {
+                return;
+            },
+            // for changes of the members
+            () = cluster.next_check() => {}
         }
     }
 }
