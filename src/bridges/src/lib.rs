@@ -186,7 +186,8 @@ impl MqttBridges {
         }
         let elsewhere: Arc<[_]> = elsewhere.into();
         for shard in &self.host.probes {
-            shard.push(Probe::Bridge(BridgeRequest::Elsewhere(elsewhere.clone())));
+            // this is repeated twice a second, so it waits for the shard's sweep
+            shard.push_quietly(Probe::Bridge(BridgeRequest::Elsewhere(elsewhere.clone())));
         }
     }
 

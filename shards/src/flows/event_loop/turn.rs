@@ -115,6 +115,10 @@ impl Shard {
         }
         self.continue_durable();
         let has_fired = self.fire_timers();
+        if has_fired {
+            // for the probes that are not worth a wake-up
+            self.fetch_probes(probes);
+        }
         self.continue_fan_outs();
         self.handle_late();
         self.continue_jobs();
