@@ -203,7 +203,8 @@ impl<'a> Driver<'a> {
     fn handle_lost(&mut self, lost: Lost) -> Result<(), String> {
         let (why, blame) = match lost {
             Lost::Local(why) => return Err(why),
-            Lost::Remote { why, blame } => (why, blame),
+            Lost::Remote(why) => (why, Blame::Nobody),
+            Lost::InFlight(why) => (why, Blame::InFlight),
             Lost::TakenOver(why) => {
                 self.rivalry.takeovers.extend();
                 if self.rivalry.is_lost() {

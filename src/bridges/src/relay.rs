@@ -47,34 +47,19 @@ pub(super) type LeftOpen = Vec<BTreeSet<PacketId>>;
 /// Why a connection has ended.
 pub(super) enum Lost {
     Local(String),
-    Remote {
-        why: String,
-        blame: Blame,
-    },
+    Remote(String),
+    /// The remote has closed or has not answered, and what was in flight may be the cause.
+    InFlight(String),
     /// Another client of the remote has connected with the bridge's id.
     TakenOver(String),
 }
 
-impl Lost {
-    fn remote(why: impl Into<String>) -> Self {
-        Self::Remote {
-            why: why.into(),
-            blame: Blame::Nobody,
-        }
-    }
-}
-
 impl From<Missed> for Lost {
     fn from(missed: Missed) -> Self {
-        let awaited = missed.awaited;
-        let may_blame = missed.is_ignored && matches!(awaited, Awaited::Request | Awaited::Message);
-        Self::Remote {
-            why: awaited.complaint().to_owned(),
-            blame: if may_blame {
-                Blame::InFlight
-            } else {
-                Blame::Nobody
-            },
+        let why = missed.awaited.complaint().to_owned();
+        match missed.awaited {
+            Awaited::Request | Awaited::Message if missed.is_ignored => Self::InFlight(why),
+            _ => Self::Remote(why),
         }
     }
 }
@@ -246,12 +231,11 @@ impl<'a> Relay<'a> {
         } else {
             "its permissions for the rules, or set notifications: false"
         };
-        let closed = |error: io::Error| Lost::Remote {
-            why: match error.kind() {
+        let closed = |error: io::Error| {
+            Lost::InFlight(match error.kind() {
                 io::ErrorKind::FileTooLarge => error.to_string(),
                 _ => format!("the connection was closed; if this repeats, check {advice}"),
-            },
-            blame: Blame::InFlight,
+            })
         };
         let remote = remote.link.poll_exchange(cx, reads).map_err(closed)?;
         if local.is_ready() { local } else { remote }.map(Ok)
@@ -315,9 +299,8 @@ impl<'a> Relay<'a> {
             now_ms,
         )?;
         if remote.has_gap && self.inbound.flow.is_empty() {
-            return Err(Lost::remote(
-                "reconnecting to get the messages for which this broker had no room",
-            ));
+            let why = "reconnecting to get the messages for which this broker had no room";
+            return Err(Lost::Remote(why.to_owned()));
         }
         self.tend_session(now_ms).await;
         Ok(())

@@ -9,7 +9,7 @@ use super::resending::is_retained_here;
 use super::{Direction, Lost, Relay, acknowledge_inbound};
 use crate::conflicts::{Flows, Retained};
 use crate::dial::advice;
-use crate::flow::{BYTES_MAX, Blame, Letter};
+use crate::flow::{BYTES_MAX, Letter};
 use crate::handshake::{describe, referral};
 use crate::link::Incoming;
 use crate::mapping::unmark;
@@ -154,7 +154,7 @@ impl Relay<'_> {
         };
         let to_local = &mut local.link.output;
         let malformed = |error| {
-            Lost::remote(format!(
+            Lost::Remote(format!(
                 "the remote has sent a malformed packet ({error}); try another protocol"
             ))
         };
@@ -232,9 +232,8 @@ impl Relay<'_> {
                         Packet::PingResp => outbound.flow.handle_pingresp(now_ms),
                         Packet::Disconnect(end) => return Err(disconnected(&end)),
                         _ => {
-                            return Err(Lost::remote(
-                                "the remote has sent an unexpected packet; check address and protocol",
-                            ));
+                            let why = "the remote has sent an unexpected packet; check address and protocol";
+                            return Err(Lost::Remote(why.to_owned()));
                         }
                     }
                 }
@@ -250,9 +249,8 @@ impl Relay<'_> {
         // the largest packet fits, so the rest is acknowledgements that the remote does not read
         let largest = (limits.packet_bytes_max).min(self.local.limits.packet_bytes_max);
         if link.output.len() > largest as usize + 8 * BYTES_MAX {
-            return Err(Lost::remote(
-                "the remote sends but does not read; see its log",
-            ));
+            let why = "the remote sends but does not read; see its log";
+            return Err(Lost::Remote(why.to_owned()));
         }
         Ok(())
     }
@@ -313,35 +311,25 @@ impl Direction<releases::Outbound> {
 }
 
 fn disconnected(end: &Disconnect<'_>) -> Lost {
-    let may_blame = matches!(
-        end.reason,
-        ReasonCode::UNSPECIFIED_ERROR
-            | ReasonCode::MALFORMED_PACKET
-            | ReasonCode::PROTOCOL_ERROR
-            | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
-            | ReasonCode::NOT_AUTHORIZED
-            | ReasonCode::TOPIC_NAME_INVALID
-            | ReasonCode::PACKET_TOO_LARGE
-            | ReasonCode::PAYLOAD_FORMAT_INVALID
-            | ReasonCode::TOPIC_FILTER_INVALID
-            | ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED
-            | ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED
-    );
     let why = format!(
         "the remote has disconnected with {}{}; {}",
         describe(end.reason, end.reason_string),
         referral(end.server_reference),
         advice(end.reason)
     );
-    if end.reason == ReasonCode::SESSION_TAKEN_OVER {
-        return Lost::TakenOver(why);
-    }
-    Lost::Remote {
-        why,
-        blame: if may_blame {
-            Blame::InFlight
-        } else {
-            Blame::Nobody
-        },
+    match end.reason {
+        ReasonCode::SESSION_TAKEN_OVER => Lost::TakenOver(why),
+        ReasonCode::UNSPECIFIED_ERROR
+        | ReasonCode::MALFORMED_PACKET
+        | ReasonCode::PROTOCOL_ERROR
+        | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
+        | ReasonCode::NOT_AUTHORIZED
+        | ReasonCode::TOPIC_NAME_INVALID
+        | ReasonCode::PACKET_TOO_LARGE
+        | ReasonCode::PAYLOAD_FORMAT_INVALID
+        | ReasonCode::TOPIC_FILTER_INVALID
+        | ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED
+        | ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED => Lost::InFlight(why),
+        _ => Lost::Remote(why),
     }
 }
