@@ -4,7 +4,6 @@
 //! A damaged file is replaced by one with its intact rows, and stays beside that as `NAME.damaged-TIME`.
 
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::ops::RangeInclusive;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -53,7 +52,7 @@ pub(crate) struct DatabaseFile {
 }
 
 impl DatabaseFile {
-    /// Opens the file, and makes it and its directory if they are missing. A new file gets the first of `formats`.
+    /// Opens the file, and makes it and its directory if they are missing. A new file gets format 1.
     /// On a disk that takes no writes, an existing file stays closed.
     ///
     /// # Errors
@@ -62,7 +61,7 @@ impl DatabaseFile {
         path: &Path,
         what: &str,
         setting: &str,
-        formats: RangeInclusive<u64>,
+        format_max: u64,
         schema: Schema,
     ) -> anyhow::Result<Self> {
         let name = format!("{what} {}", path.display());
@@ -74,7 +73,7 @@ impl DatabaseFile {
             database: None,
             verifier: Verifier::new(path, None),
             schema,
-            format: *formats.start(),
+            format: 1,
         };
         if let Err(error) = create(path) {
             if path.exists() && has_disk_failed(&error) {
@@ -91,9 +90,8 @@ impl DatabaseFile {
         })?;
         let format = file.format;
         ensure!(
-            formats.contains(&format),
-            "{name} has format {format}, and this version of corqtt reads format {}; let the version that wrote it send its records first",
-            formats.end()
+            (1..=format_max).contains(&format),
+            "{name} has format {format}, and this version of corqtt reads format {format_max}; let the version that wrote it send its records first"
         );
         Ok(file)
     }
@@ -112,7 +110,7 @@ impl DatabaseFile {
     fn open_verified(&mut self) -> Result<(), redb::Error> {
         self.verifier = Verifier::new(&self.path, None);
         let database = corqtt_redb::open(&builder(), &self.verifier, None)?;
-        self.format = raise_format(&database, self.format, self.schema)?;
+        self.format = set_up(&database, self.format, self.schema)?;
         self.database = Some(database);
         Ok(())
     }
@@ -126,7 +124,7 @@ impl DatabaseFile {
         create(&draft)?;
         File::create(&draft)?;
         let database = builder().create(&draft)?;
-        raise_format(&database, self.format, self.schema)?;
+        set_up(&database, self.format, self.schema)?;
         let transaction = database.begin_write()?;
         let salvaged = corqtt_redb::salvage(&self.path, &mut |table, key, value| {
             fill_table(&transaction, META, Some((table, key, value)))
@@ -199,23 +197,18 @@ fn create(path: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns the format of the file, after giving a new or older one its tables and the format `least`.
-fn raise_format(database: &Database, least: u64, schema: Schema) -> Result<u64, redb::Error> {
+/// Returns the format of the file, after giving a new one its tables and `format`.
+fn set_up(database: &Database, format: u64, schema: Schema) -> Result<u64, redb::Error> {
     match database.begin_read()?.open_table(META) {
-        Ok(meta) => {
-            let format = meta.get(FORMAT_KEY)?.map_or(0, |format| format.value());
-            if !(1..least).contains(&format) {
-                return Ok(format);
-            }
-        }
+        Ok(meta) => return Ok(meta.get(FORMAT_KEY)?.map_or(0, |own| own.value())),
         Err(TableError::TableDoesNotExist(_)) => {}
         Err(error) => return Err(error.into()),
     }
     let transaction = database.begin_write()?;
-    transaction.open_table(META)?.insert(FORMAT_KEY, least)?;
+    transaction.open_table(META)?.insert(FORMAT_KEY, format)?;
     schema(&transaction, None)?;
     transaction.commit()?;
-    Ok(least)
+    Ok(format)
 }
 
 #[cfg(test)]
@@ -224,28 +217,35 @@ mod tests {
 
     const FILE: &str = "a.redb";
 
-    fn open(directory: &Path, formats: RangeInclusive<u64>) -> anyhow::Result<DatabaseFile> {
+    fn open(directory: &Path, format_max: u64) -> anyhow::Result<DatabaseFile> {
         let schema: Schema = |_, _| Ok(());
-        DatabaseFile::open(&directory.join(FILE), "the file", "path", formats, schema)
+        DatabaseFile::open(
+            &directory.join(FILE),
+            "the file",
+            "path",
+            format_max,
+            schema,
+        )
     }
 
     fn problem(directory: &Path) -> String {
-        format!("{:#}", open(directory, 1..=1).expect_err("not usable"))
+        format!("{:#}", open(directory, 1).expect_err("not usable"))
     }
 
     #[test]
     fn a_file_in_use_is_refused() {
         let directory = tempfile::tempdir().expect("a directory");
-        let _first = open(directory.path(), 1..=1).expect("a new file");
+        let _first = open(directory.path(), 1).expect("a new file");
         assert!(problem(directory.path()).starts_with("another process uses"));
     }
 
     #[test]
-    fn a_format_rises_only_when_it_must_and_a_later_one_is_refused() {
+    fn a_format_stays_and_a_later_one_is_refused() {
         let directory = tempfile::tempdir().expect("a directory");
-        for formats in [1..=2, 1..=1, 2..=2, 1..=2] {
-            open(directory.path(), formats).expect("a known format");
-        }
+        let database = Database::create(directory.path().join(FILE)).expect("a new file");
+        set_up(&database, 2, |_, _| Ok(())).expect("written");
+        drop(database);
+        open(directory.path(), 2).expect("a known format");
         assert!(problem(directory.path()).contains("has format 2"));
     }
 
@@ -254,7 +254,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (path, text) = (directory.path().join(FILE), "not a database\n".repeat(500));
         std::fs::write(&path, &text).expect("written");
-        open(directory.path(), 1..=1).expect("a new file");
+        open(directory.path(), 1).expect("a new file");
         let files = std::fs::read_dir(directory.path()).expect("a directory");
         let aside = files.flatten().find(|file| file.path() != path);
         let kept = std::fs::read_to_string(aside.expect("a second file").path());

@@ -47,7 +47,7 @@ impl LedgerFile {
             fill_table(new, CLOCK, row)?;
             fill_table(new, CONNECTIONS, row)
         };
-        let file = DatabaseFile::open(&path, "the events' ledger", "events.path", 1..=1, schema)?;
+        let file = DatabaseFile::open(&path, "the events' ledger", "events.path", 1, schema)?;
         let ledger = Self {
             retry_at: file.database().is_err().then(Instant::now),
             file,

@@ -44,7 +44,7 @@ impl Rows {
         if !path.exists() {
             return Ok(None);
         }
-        let file = DatabaseFile::open(path, what, setting, 1..=format_max, schema)?;
+        let file = DatabaseFile::open(path, what, setting, format_max, schema)?;
         if file.database().is_err() {
             return Ok(None);
         }
