@@ -109,12 +109,6 @@ impl Remote {
         self.demand = demand;
     }
 
-    fn forget_while(&mut self, is_over: impl Fn(&Sent) -> bool) {
-        while let Some(sent) = self.uncovered.pop_front_if(|sent| is_over(sent)) {
-            self.uncovered_bytes -= sent.bytes;
-        }
-    }
-
     /// Whether it has yet to be told this. If so, it counts as told.
     pub(crate) fn mark_reported(&mut self, report: &Report, demand: &Demand) -> bool {
         let told = self.told.as_ref();
@@ -193,7 +187,9 @@ impl Remotes {
         self.0
             .retain(|remote| reachable.contains(remote.stream) && !is_old(remote.heard_ms));
         for remote in &mut self.0 {
-            remote.forget_while(|sent| is_old(sent.at_ms));
+            while let Some(sent) = remote.uncovered.pop_front_if(|sent| is_old(sent.at_ms)) {
+                remote.uncovered_bytes -= sent.bytes;
+            }
         }
     }
 

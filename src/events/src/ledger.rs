@@ -49,11 +49,6 @@ pub(super) struct Update {
 }
 
 impl Ledger {
-    #[cfg(feature = "full")]
-    pub(super) fn of_cluster(proposer: Proposer) -> Self {
-        Self::Cluster(proposer, OrphanCursor::default())
-    }
-
     pub(super) fn open(directory: &Path, node: &str, status: Arc<Status>) -> anyhow::Result<Self> {
         let (file, at_start) = LedgerFile::open(directory)?;
         Ok(Self::File {

@@ -44,7 +44,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 #[cfg(feature = "full")]
-use corqtt_cluster::Proposer;
+use corqtt_cluster::{OrphanCursor, Proposer};
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::{EventName, Settings, StorageWay};
 use corqtt_shards::outputs::{Exporters, Outlet, Output, OutputKind, Terms};
@@ -261,7 +261,8 @@ impl Events {
     /// Keeps the ledger in the cluster, from the opening on.
     #[cfg(feature = "full")]
     pub fn join(&self, cluster: Proposer) {
-        self.intake.send(Input::Ledger(Ledger::of_cluster(cluster)));
+        let ledger = Ledger::Cluster(cluster, OrphanCursor::default());
+        self.intake.send(Input::Ledger(ledger));
     }
 
     fn start_presence(&mut self, needs_ledger: bool, has_topics: bool) -> anyhow::Result<()> {

@@ -84,7 +84,7 @@ impl Writer {
     /// Whether the database is still there.
     pub async fn probe(&self) -> Result<(), Failure> {
         match &self.0 {
-            Database::Postgres(database) => database.probe().await,
+            Database::Postgres(database) => database.layout().await.map(drop),
             Database::Influx(database) => database.probe().await,
         }
     }

@@ -159,8 +159,4 @@ impl Postgres {
     fn layout_of(&self, described: &[Vec<String>]) -> Result<Layout, Failure> {
         Layout::new(&self.target, self.zone.clone(), described).map_err(Failure::NotNow)
     }
-
-    pub(crate) async fn probe(&self) -> Result<(), Failure> {
-        self.layout().await.map(drop)
-    }
 }

@@ -99,8 +99,24 @@ impl Exporter<Loan> for Producer<'_> {
         self.probe_after
     }
 
+    /// Asks for the queue's topic.
     async fn probe(&mut self) {
-        self.probe_after = self.check_topic().await;
+        let routes = &self.config.routes;
+        let topic = match self.sender.reader.lane() {
+            0 => &routes.default_topic,
+            lane => &routes.other_topics[lane - 1],
+        };
+        self.probe_after = match self.kafka.leaders(topic).await {
+            Err(failure) => {
+                self.failed(topic, &failure);
+                BACKOFF.pause(self.failures - 1)
+            }
+            Ok(_) => {
+                self.failures = 0;
+                self.sender.report_answer();
+                METADATA_AGE_MAX
+            }
+        };
     }
 }
 
@@ -113,26 +129,6 @@ impl<'a> Producer<'a> {
             kafka: Kafka::new(&config.kafka),
             partitioners: HashMap::new(),
             failures: 0,
-        }
-    }
-
-    /// Asks for the queue's topic. Returns the time until the next probe.
-    async fn check_topic(&mut self) -> Duration {
-        let routes = &self.config.routes;
-        let topic = match self.sender.reader.lane() {
-            0 => &routes.default_topic,
-            lane => &routes.other_topics[lane - 1],
-        };
-        match self.kafka.leaders(topic).await {
-            Err(failure) => {
-                self.failed(topic, &failure);
-                BACKOFF.pause(self.failures - 1)
-            }
-            Ok(_) => {
-                self.failures = 0;
-                self.sender.report_answer();
-                METADATA_AGE_MAX
-            }
         }
     }
 
