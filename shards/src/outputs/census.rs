@@ -12,21 +12,6 @@ use crate::slot::SessionSlot;
 /// A queue with more pages than this is sampled, and a shorter one is read whole.
 const PAGES: u64 = 64;
 
-/// The entries of one page.
-#[derive(Debug, Default)]
-pub(crate) struct Sample {
-    entries: u64,
-    /// By namespace; `None` is no tenant.
-    bytes: BTreeMap<Option<String>, u64>,
-}
-
-impl Sample {
-    pub(crate) fn add(&mut self, tenant: Option<&str>, bytes: usize) {
-        self.entries += 1;
-        *self.bytes.entry(tenant.map(str::to_owned)).or_default() += bytes as u64;
-    }
-}
-
 /// The count of one session's queue.
 #[derive(Debug)]
 pub(crate) struct Census {
@@ -38,9 +23,12 @@ pub(crate) struct Census {
     from: Option<u64>,
     pages: u64,
     page: Option<oneshot::Receiver<Option<QueuePage>>>,
-    /// As in [`Sample`]. Only their ratios matter.
+    /// By namespace; `None` is no tenant. Only their ratios matter.
     weights: BTreeMap<Option<String>, f64>,
 }
+
+/// The tenant and the size of each entry of a page.
+type Sample = Vec<(Option<String>, usize)>;
 
 /// What a census needs next.
 #[derive(Debug)]
@@ -89,8 +77,8 @@ impl Census {
     /// The page stands for all entries up to the next one. `first_seq` and `next_seq` are its bounds.
     pub(crate) fn handle_page(&mut self, first_seq: u64, next_seq: Option<u64>, sample: Sample) {
         let stride = self.size.count.div_ceil(PAGES);
-        let scale = (stride as f64 / sample.entries.max(1) as f64).max(1.0);
-        for (tenant, bytes) in sample.bytes {
+        let scale = (stride as f64 / sample.len().max(1) as f64).max(1.0);
+        for (tenant, bytes) in sample {
             *self.weights.entry(tenant).or_default() += bytes as f64 * scale;
         }
         self.pages += 1;
@@ -127,7 +115,7 @@ mod tests {
         while let Some(first) = census.from.map(|from| from.max(1)) {
             let (mut sample, next) = (Sample::default(), first + 9000 / message(first).1 as u64);
             for (tenant, bytes) in (first..next).map(message) {
-                sample.add(tenant, bytes);
+                sample.push((tenant.map(str::to_owned), bytes));
             }
             census.handle_page(first, Some(next), sample);
             pages += 1;

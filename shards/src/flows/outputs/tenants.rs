@@ -8,7 +8,7 @@ use corqtt_session::SessionKind;
 use crate::groups::home::Job;
 use crate::observe::probe::QueuePage;
 use crate::outputs::Chunk;
-use crate::outputs::census::{Census, Sample, Step};
+use crate::outputs::census::{Census, Step};
 use crate::shard::Shard;
 use crate::sinks::Stamped;
 use crate::slot::SessionSlot;
@@ -64,10 +64,10 @@ impl Shard {
 
     fn count_page(&self, census: &mut Census, page: &QueuePage) {
         let kind = self.sessions[census.session()].session.kind();
-        let mut sample = Sample::default();
+        let mut sample = Vec::new();
         for message in page.messages.iter().filter_map(|of| of.message.as_deref()) {
             for_each_entry(kind, &message.as_ref(), |tenant, bytes| {
-                sample.add(tenant, bytes)
+                sample.push((tenant.map(str::to_owned), bytes));
             });
         }
         let first_seq = page.messages.iter().map(|message| message.seq).min();
