@@ -75,6 +75,12 @@ impl JobRecord {
         self.attempts > 0 || self.declined_secs > 0 || old.contains(&self.arrived_secs)
     }
 
+    /// For a job that has left its member.
+    pub(crate) const fn without_loan(mut self) -> Self {
+        (self.ticket, self.is_copy) = (0, false);
+        self
+    }
+
     /// Whether the job is given out alone.
     #[inline]
     pub(crate) const fn is_suspect(self) -> bool {

@@ -87,11 +87,7 @@ impl Shard {
 
     /// A member has left the job that it had with this record.
     pub(super) fn end_loan(&mut self, group: &mut Group, record: JobRecord) {
-        let returned = JobRecord {
-            ticket: 0,
-            is_copy: false,
-            ..record
-        };
+        let returned = record.without_loan();
         let borrower = group.order.borrower.as_mut();
         let loan = borrower.and_then(|borrower| borrower.end(record.ticket, Some(returned)));
         if let Some(receipt) = loan.and_then(|loan| loan.receipt) {

@@ -69,9 +69,7 @@ impl Shard {
         }
         let record = JobRecord {
             refusal: code.0,
-            ticket: 0,
-            is_copy: false,
-            ..self.record_of_copy(job)
+            ..self.record_of_copy(job).without_loan()
         };
         let mut group = self.groups.take(filter);
         let at = self.segment_for(&mut group, (Kind::Refused, true));

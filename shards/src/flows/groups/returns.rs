@@ -201,11 +201,7 @@ impl Shard {
         if !stays_here || self.router.topics().group(filter).is_none() {
             return false;
         }
-        let record = JobRecord {
-            ticket: 0,
-            is_copy: false,
-            ..self.record_of_copy(unsent)
-        };
+        let record = self.record_of_copy(unsent).without_loan();
         let mut group = self.groups.take(filter);
         let at = self.segment_for(&mut group, (Kind::Inherited, is_persistent));
         self.append_moved(&mut group, at, &unsent.message, record);
