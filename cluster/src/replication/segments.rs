@@ -324,7 +324,9 @@ impl Segment {
         let mut read = || {
             let file = files().open(path, Open::Read)?;
             scan.evict(&*file, 0, 0);
-            let end = read_segment(&*file, (*start, file.bytes()?), true, |head, extent| {
+            // the zeros behind the synced records may be cut off meanwhile
+            let length = file.bytes()?.min(least - start);
+            let end = read_segment(&*file, (*start, length), true, |head, extent| {
                 scan.count(HEADER_BYTES + head.len() + extent.bytes as usize)
             });
             scan.evict(&*file, 0, 0);
