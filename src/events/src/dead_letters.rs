@@ -239,7 +239,12 @@ impl DeadLetters {
                 break;
             }
             room.bytes += bytes;
-            values.push((self.list_for(source, letter), value));
+            // one commit takes one list, although a tenant's record may change meanwhile
+            let list = match in_flight {
+                Some(_) => first.clone(),
+                None => self.list_for(source, letter),
+            };
+            values.push((list, value));
         }
         let appended = self.lists.append(&values, in_flight.as_ref()).await;
         let is_store_full = appended.is_err();
