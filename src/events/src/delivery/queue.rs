@@ -224,6 +224,9 @@ impl Queue {
 
     /// Gives each cursor the next chunk of its spool, unless it is at the end. False if a spool cannot be read now.
     async fn read_spools(&mut self, reads_store: bool) -> bool {
+        if !self.cursors.values().any(Cursor::lacks_chunk) {
+            return true;
+        }
         let lacking = self.cursors.values_mut().filter(|it| it.lacks_chunk());
         let reads = lacking.map(|cursor| cursor.fill(&self.spools, reads_store));
         join_all(reads).await.iter().all(Option::is_some)
