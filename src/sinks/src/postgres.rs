@@ -12,6 +12,7 @@ mod statement;
 mod transaction;
 
 use corqtt_settings::sinks::{DEFAULT_COLUMNS, PostgresTarget, Selection, SinkSettings, Target};
+use corqtt_shards::sinks::SinkCopy;
 use jiff::tz::TimeZone;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
@@ -20,8 +21,8 @@ use self::dial::{Connection, Dialer, advise};
 use self::insert::is_refusal;
 use self::layout::{Format, Layout, describe};
 use self::names::{PROGRESS_TABLE, literal, progress_name, table_name};
-pub(crate) use self::transaction::Transaction;
-use crate::{Failure, not_now, shown, zone};
+use crate::progress::Progress;
+use crate::{Failure, Written, not_now, shown, zone};
 
 pub(crate) struct Postgres {
     connection: Connection,
@@ -32,6 +33,21 @@ pub(crate) struct Postgres {
     progress_table: String,
     /// The sink's name, as a literal.
     sink: String,
+}
+
+/// The requests of one batch.
+pub(crate) struct Transaction<'a> {
+    database: &'a Postgres,
+    copies: &'a [SinkCopy],
+    may_have_letters: bool,
+    layout: Layout,
+    /// Ends within the transaction, so that its named statement stays on one of a pooler's server connections.
+    statement: tokio_postgres::Statement,
+    /// The number of the last batch that was committed.
+    last_batch: u64,
+    /// With the messages of the accepted requests.
+    progress: Progress,
+    pub(crate) written: Written,
 }
 
 /// The statements that create the tables of a sink, as far as the settings define them.

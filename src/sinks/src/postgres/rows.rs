@@ -39,7 +39,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Whether all rows of the first message are [timely](Layout::is_timely).
+    /// Whether all rows of the first message are [timely](super::layout::Layout::is_timely).
     pub(super) fn is_first_timely(&self) -> bool {
         let (database, mut all) = (self.transaction.database, true);
         let copy = &self.transaction.copies[self.batch[0]];

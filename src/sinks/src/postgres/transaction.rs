@@ -8,29 +8,15 @@ use corqtt_platform::delivery::Reply;
 use corqtt_shards::sinks::{SinkCopy, Stamped};
 use tokio_postgres::error::{DbError, SqlState};
 
-use super::Postgres;
 use super::dial::advise;
 use super::insert::{is_over_limit, is_refusal, lacks_partition, line_of};
-use super::layout::{Layout, describe};
+use super::layout::describe;
 use super::names::table_name;
 use super::rows::Rows;
 use super::statement::Statement;
+use super::{Postgres, Transaction};
 use crate::progress::Progress;
 use crate::{Failure, Written, shown};
-
-pub(crate) struct Transaction<'a> {
-    pub(super) database: &'a Postgres,
-    pub(super) copies: &'a [SinkCopy],
-    pub(super) may_have_letters: bool,
-    pub(super) layout: Layout,
-    /// Ends within the transaction, so that its named statement stays on one of a pooler's server connections.
-    pub(super) statement: tokio_postgres::Statement,
-    /// The number of the last batch that was committed.
-    pub(super) last_batch: u64,
-    /// With the messages of the accepted requests.
-    pub(super) progress: Progress,
-    pub(crate) written: Written,
-}
 
 impl<'a> Transaction<'a> {
     /// Reads the types for each batch, so that a changed table makes no dead letters.
