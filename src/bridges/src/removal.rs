@@ -5,7 +5,6 @@
 //! sink, or make a bridge unsubscribe at the remote.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::discriminant;
 
 use corqtt_settings::Settings;
 
@@ -46,10 +45,11 @@ impl Wanted {
         let old = std::mem::replace(self, Self::new(settings)).orders;
         let is_added = |(key, _): &(&String, &Order)| !old.contains_key(*key);
         let added = self.orders.iter().filter(is_added);
-        let added_kinds = Vec::from_iter(added.map(|(_, order)| discriminant(order)));
+        let is_sink = |order: &Order| order.sink().is_some();
+        let added = Vec::from_iter(added.map(|(_, order)| order.clone()));
         for (key, order) in old {
             // after a rename, both would forward each message
-            let may_be_renamed = added_kinds.contains(&discriminant(&order));
+            let may_be_renamed = added.iter().any(|new| is_sink(new) == is_sink(&order));
             if !may_be_renamed && !self.orders.contains_key(&key) && is_elsewhere(&key) {
                 log::info!(key = key.as_str(); "a removed bridge or sink keeps running until the other nodes have removed it too");
                 self.kept.push(key.clone());

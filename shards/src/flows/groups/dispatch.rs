@@ -128,7 +128,9 @@ impl Shard {
             return false;
         };
         group.remote_turn = at + 1;
-        self.send_to_remote(group, waiting, (at, 0));
+        // a shard that has asked for the message begins a new round
+        let declines = 0;
+        self.send_to_remote(group, waiting, (at, declines));
         true
     }
 

@@ -71,7 +71,8 @@ impl KeyTemplate {
 }
 
 fn expand(mut text: &str, [client_id, username, topic, tenant]: [&str; 4]) -> Option<String> {
-    let mut key = String::with_capacity(text.len() + client_id.len() + topic.len());
+    let bytes = text.len() + client_id.len() + username.len() + topic.len() + tenant.len();
+    let mut key = String::with_capacity(bytes);
     while let Some((before, rest)) = text.split_once('%') {
         let (letter, rest) = rest.split_at_checked(1)?;
         key.push_str(before);
