@@ -49,8 +49,10 @@ impl Shared {
             next_tick(LOOK_PERIOD).await;
             let ended = probes.load(Relaxed);
             let hand_overs = self.hand_overs.get().and_then(Weak::upgrade);
+            // the shards of a stopping node end before this thread
+            let awaits_shards = !self.is_stopping()
+                && hand_overs.is_some_and(|hand_overs| hand_overs.awaits_shards());
             // a single look may fall into a request
-            let awaits_shards = hand_overs.is_some_and(|hand_overs| hand_overs.awaits_shards());
             let is_stuck = std::mem::replace(&mut awaited_shards, awaits_shards) && awaits_shards;
             let fault = if waits_for_room(&self.settings.directory) {
                 "disk has no room for raft; free some space"
