@@ -181,6 +181,7 @@ impl Shard {
                 recorded: true,
                 retained: None,
                 label: None,
+                passed_on: 0,
             };
             match &mut answers {
                 Some(answers) => answers.await_forward(self, forward),

@@ -23,6 +23,8 @@ pub(crate) struct Forward {
     pub(crate) retained: Option<Stamp>,
     /// Attributes that travel with the message, such as its dedup serial.
     pub(crate) label: Option<Arc<Label>>,
+    /// How many nodes have received the message from a peer.
+    pub(crate) passed_on: u8,
 }
 
 #[derive(Debug)]
@@ -83,6 +85,7 @@ impl Forwards {
             recorded: true,
             retained: intent.retained,
             label: Some(Arc::new(label)),
+            passed_on: 0,
             intent,
         });
     }

@@ -324,6 +324,7 @@ impl Shard {
                 recorded: true,
                 retained: None,
                 label: routed.label.clone(),
+                passed_on: 0,
             });
         }
         match is_stored && !is_move {

@@ -561,6 +561,7 @@ impl Shard {
                 recorded,
                 retained: routed.retained,
                 label: None,
+                passed_on: 0,
             };
             answers.await_forward(self, forward);
         }

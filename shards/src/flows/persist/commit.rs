@@ -260,6 +260,7 @@ impl Shard {
                 Some((intent.id, forward.recorded)),
             );
             stream.label_last(intent.index, forward.label.clone());
+            stream.pass_on_last(forward.passed_on);
             if let Some(stamp) = forward.retained.filter(|_| plain) {
                 stream.retain_last(stamp);
             }

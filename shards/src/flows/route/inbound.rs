@@ -531,6 +531,7 @@ impl Shard {
             recorded,
             retained: routed.retained,
             label: routed.label.clone(),
+            passed_on: routed.passed_on,
         });
     }
 

@@ -262,6 +262,7 @@ impl Shard {
             recorded,
             retained,
             label,
+            passed_on: routed.passed_on,
         });
     }
 }

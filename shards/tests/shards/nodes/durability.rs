@@ -879,4 +879,13 @@ fn a_full_store_records_a_peers_message_that_goes_on_to_another_shard() {
         _ => None,
     });
     assert_eq!(refused, 0);
+    // so the next shard records it too, if that has to pass it on
+    let passed_on = second.take(|message| match message {
+        ToShard::Batch(batch) => batch.items.iter().find_map(|item| match item {
+            Item::Publish(publish) if publish.is_owed => Some(publish.passed_on),
+            _ => None,
+        }),
+        _ => None,
+    });
+    assert_eq!(passed_on, 1);
 }
