@@ -124,7 +124,7 @@ impl Shard {
     }
 
     /// Whether a live connection's last rules allow its will. `None`: it has no will, or no rules yet.
-    pub(super) fn rules_allow_will(&self, session: SessionSlot) -> Option<bool> {
+    pub(crate) fn rules_allow_will(&self, session: SessionSlot) -> Option<bool> {
         let entry = &self.sessions[session];
         let (topic, names) = (
             &entry.session.will()?.message.topic,
