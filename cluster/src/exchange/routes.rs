@@ -66,7 +66,8 @@ impl Exchange {
     /// the shards. Returns the index up to which all shards have applied every change.
     pub fn apply(&self, index: u64, outputs: &[Output]) -> u64 {
         let mut state = self.state();
-        state.index = index;
+        // the changes may come from any entry since the last call
+        let earliest = (std::mem::replace(&mut state.index, index) + 1).min(index);
         let mut interests: BTreeMap<u8, Vec<Interest>> = BTreeMap::new();
         for output in outputs {
             if let Output::Route { node, filter, want } = output {
@@ -102,8 +103,8 @@ impl Exchange {
                 let of_source = inbound.of_tables + 1;
                 let first = inbound.merge.push(Origin::Tables, of_source, count);
                 inbound.of_tables += u64::from(count);
-                inbound.applying.push_back((inbound.of_tables, index));
-                *state.applying.entry(index).or_default() += 1;
+                inbound.applying.push_back((inbound.of_tables, earliest));
+                *state.applying.entry(earliest).or_default() += 1;
                 let batch = Batch {
                     items: interests.iter().cloned().map(Item::Interest).collect(),
                     is_awaited: true,
