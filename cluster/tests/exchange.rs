@@ -506,7 +506,9 @@ fn a_route_enters_the_index_once_and_is_applied_when_every_shard_has_acknowledge
         filter: filter.into(),
         want: Some(NodeWant::Plain { persistent: true }),
     });
-    assert_eq!(exchange.apply(5, &routes), 4);
+    assert_eq!(exchange.apply(2, &[]), 2);
+    // the routes may be those of entry 3, so none of the entries that are applied together counts yet
+    assert_eq!(exchange.apply(5, &routes), 2);
     let peer = StreamSet::of(ShardId(3));
     let found = RouteReader::new(index, ShardId(0)).find(TopicName::trusted("a/b"));
     assert_eq!(found, (peer, peer));
@@ -521,7 +523,7 @@ fn a_route_enters_the_index_once_and_is_applied_when_every_shard_has_acknowledge
         };
         exchange.handle_shard_ack(batch.from, &ack)
     });
-    assert_eq!(applied.collect::<Vec<_>>(), [4, 5]);
+    assert_eq!(applied.collect::<Vec<_>>(), [2, 5]);
 }
 
 #[test]
