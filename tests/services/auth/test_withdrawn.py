@@ -119,7 +119,7 @@ def test_after_a_crash_the_last_rules_of_a_deleted_user_still_decide_on_its_will
         leave(reader)
         kinds = {"clean": {"clean": True, "block": None}, "persistent": {}}
         devices = [
-            site.log_in(-1, "ann", unique("c"), will=will_of(V5, topic, f"{topic} {kind}".encode(), qos=1), **session)
+            site.log_in(-1, "ann", unique("c"), will=will_of(V5, topic, f"{topic} {kind}".encode()), will_qos=1, **session)
             for topic in ("will/denied", "will/allowed-again")
             for kind, session in kinds.items()
         ]
