@@ -9,7 +9,7 @@ use std::time::Duration;
 use corqtt_port::locks::lock;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::local_node::draw;
 use super::notice::{Notice, Notifier};
@@ -77,10 +77,13 @@ impl Shared {
 
     /// Forgets the starts of nodes that serve again, or were removed. A killed node's row stays live for a while.
     pub(super) fn forget_starts(&self) {
+        let is_leader = self.raft.leader() == Some(self.me);
         lock(&self.starts).retain(|node, silence| {
             let row = self.raft.look(|tables| tables.node(node));
-            let may_be_starting =
-                self.peers.link(node).is_none() || silence < corqtt_quic::SILENCE_MAX;
+            // a node has its links before it asks for a lease, and would meanwhile get an early death
+            let may_be_starting = self.peers.link(node).is_none()
+                || silence < corqtt_quic::SILENCE_MAX
+                || is_leader && lock(&self.detector).is_overdue(node, Instant::now());
             row.is_some_and(|row| !row.is_live || may_be_starting)
         });
     }

@@ -87,7 +87,11 @@ def test_the_clients_of_a_large_store_wait_for_the_restart_that_follows_a_crash(
         ballast.unlink()
         with contextlib.closing(asking(cluster.nodes[place - 1], V5, name)) as waiting:
             assert is_unanswered(waiting, 4)
-            cluster.bring_back(place)
+            cluster.nodes[place] = cluster.spawn(place, start_seconds=None)
+            # a slow start: the node has its links, and has not asked for a lease
+            cluster.nodes[place].await_lines(lambda lines: sum("link to a peer is up" in line for line in lines) == 2, "links")
+            with stopped(cluster, place, 0):
+                assert is_unanswered(waiting, 1)
             assert waiting.expect(CONNACK).resumed
         assert not is_logged(cluster, "adopts the sessions")
 
