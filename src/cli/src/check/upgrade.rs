@@ -64,7 +64,7 @@ fn of_broker(settings: &Settings, has_kafka: bool) -> Vec<String> {
             settings.cluster.is_some()
                 && settings.replicas != Some(1)
                 && matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall),
-            "a node is now declared dead before dead-node-timeout if its disk hangs, or if it is silent for 1.1 leases and its clients go to other nodes; \
+            "a node is now declared dead before dead-node-timeout if its disk or a shard hangs, or if it is silent for 1.1 leases and its clients go to other nodes; \
              its sessions are then adopted, and its clients' wills are published",
         ),
         (
