@@ -85,5 +85,8 @@ def test_ending_the_local_session_purges_its_queue_and_misses_nothing_later(bed,
     # alone, since the connection has ended at it
     begun = remote.expect(PUBLISH)
     remote.send(wire.ack(PUBREC, begun.pid))
-    assert (begun.topic, begun.pid, remote.expect(PUBLISH).topic) == ("begun", pid, "later")
+    assert (begun.topic, begun.pid) == ("begun", pid)
+    # in either order
+    following = {packet.kind: packet for packet in (remote.receive(), remote.receive())}
+    assert (following[PUBREL].pid, following[PUBLISH].topic) == (pid, "later")
     remote.close()
