@@ -212,7 +212,8 @@ impl Adopter {
                 // nothing was copied in vain, and a client may begin to wait
                 Ok(false) => TIDY_PERIOD,
                 Err(HandOverError::NoRoom) => STEP_MAX,
-                Err(_) => {
+                Err(cause) => {
+                    log::info!(node = name, cause:% = cause; "an adoption is not complete, retrying");
                     sleep(TIDY_PERIOD).await;
                     continue;
                 }
