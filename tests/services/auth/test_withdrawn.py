@@ -4,15 +4,13 @@
 import contextlib
 
 import pytest
-import yaml
 
 from harness import V5, unique
 from harness.auth.deployment import ACCEPTED, NOT_AUTHORIZED, killed
 from harness.auth.nodes import USERS, Nodes
-from harness.auth.site import UsersSite
 from harness.auth.sources import BOTH, each, passwd
 from harness.login import bearer, dashboard_command
-from harness.sessions import leave, payloads_so_far
+from harness.sessions import leave
 from harness.waiting import await_fact
 from harness.wire import properties, will_of
 from services.auth.test_api import open_api  # noqa: F401
@@ -110,44 +108,6 @@ def test_deleting_a_user_ends_its_sessions_and_publishes_their_wills(sources, op
         site.ctl.run("users", "add", user.name, "--acl=#=3", stdin=user.password)
         _, connack = opened(stack, site, user, user.name)
         assert (connack.reason, connack.resumed) == (ACCEPTED, False)
-
-
-@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.full)])
-def test_after_a_crash_the_last_rules_of_a_deleted_user_still_decide_on_its_wills(tmp_path, size):
-    with UsersSite(tmp_path / "site", size, {"ann": {}, "bob": {}}) as site:
-        (reader := site.log_in(0, "bob", "reader")).subscribe("will/#", 1)
-        leave(reader)
-        kinds = {"clean": {"clean": True, "block": None}, "persistent": {}}
-        devices = [
-            site.log_in(-1, "ann", unique("c"), will=will_of(V5, topic, f"{topic} {kind}".encode()), will_qos=1, **session)
-            for topic in ("will/denied", "will/allowed-again")
-            for kind, session in kinds.items()
-        ]
-
-        def deny(*topics):
-            site.edit(lambda content: content["users"]["ann"].update(acl={"#": "readwrite"} | dict.fromkeys(topics, "deny")))
-
-            def is_in_force():
-                return all((wire.publish("probe", qos=1).reason == NOT_AUTHORIZED) == ("probe" in topics) for wire in devices)
-
-            site.until(is_in_force, "the rules apply")
-
-        deny("will/#", "probe")
-        deny("will/denied")
-        # these answers follow the commits of each device's shard, and of the wills' rows
-        for wire in devices:
-            wire.publish(unique("t/"), b"kept", qos=1, retain=True)
-        site.log_in(-1, "bob", unique("c"), will=will_of(V5, "other", b""))
-        site.kill()
-        for place in site.places:
-            content = yaml.safe_load(site.file(place).read_text())
-            del content["users"]["ann"]
-            site.file(place).write_text(yaml.safe_dump(content))
-        site.start(*site.places)
-        reader = site.log_in(0, "bob", "reader")
-        wills = sorted(reader.expect_message().payload for _ in kinds)
-        assert wills == [f"will/allowed-again {kind}".encode() for kind in kinds]
-        assert set(payloads_so_far(reader, site.log_in(-1, "bob", "marker"), "will/marker", 1)) <= set(wills)
 
 
 @pytest.mark.parametrize("mode", ["username", "clientid"])

@@ -123,23 +123,6 @@ impl Shard {
         self.access.may_publish(session, topic, names)
     }
 
-    /// Whether a live connection's last rules allow its will. `None`: it has no will, or no rules yet.
-    pub(crate) fn rules_allow_will(&self, session: SessionSlot) -> Option<bool> {
-        let entry = &self.sessions[session];
-        let (topic, names) = (
-            &entry.session.will()?.message.topic,
-            names_of(&entry.session),
-        );
-        match self.access.rules(session) {
-            Rules::Unknown => None,
-            _ if self.connections.is_connecting(entry.connection) => None,
-            Rules::Unrestricted => Some(true),
-            Rules::Acl(acl) | Rules::Lapsed(acl) => {
-                Some(acl.judge(Action::Write, topic.as_str(), names).allowed)
-            }
-        }
-    }
-
     /// Judges a filter of a SUBSCRIBE, and notes whether its deliveries have to be judged too.
     pub(crate) fn rules_allow_subscription(
         &mut self,

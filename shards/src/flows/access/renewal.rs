@@ -29,14 +29,8 @@ impl Shard {
             .session
             .set_sees_all_tenants(sees_all);
         self.limits.rates_mut().set_own(session, terms.publish_rate);
-        let allowed_will = self.rules_allow_will(session);
         if self.access.set_terms(session, terms) {
             self.judge_subscriptions_anew(session);
-            match allowed_will.zip(self.rules_allow_will(session)) {
-                Some((true, false)) => self.withdraw_will_copies(session),
-                Some((false, true)) => self.renew_will_copies(session),
-                _ => {}
-            }
         }
         self.access_deadline(session);
         if had_lapsed {

@@ -717,10 +717,7 @@ impl Shard {
         if was_longer {
             self.store_terms(session, version, expiry_secs, false);
         }
-        // the rules may have changed while CONNACK waited
-        if self.rules_allow_will(session) == Some(false) {
-            self.withdraw_will_copies(session);
-        } else if !is_will_announced {
+        if !is_will_announced {
             self.announce_will(session);
         }
         self.declare(session, expiry_secs > 0, true);

@@ -66,8 +66,7 @@ impl Shard {
         let had_will = slot.session.has_will();
         let mut closed = slot.session.close(keep_will, self.now);
         // the connection's rules refuse a delayed will now, since its user may have none when it is due
-        if let (Some(will), Rules::Acl(acl) | Rules::Lapsed(acl)) =
-            (slot.session.will(), self.access.rules(session))
+        if let (Some(will), Rules::Acl(acl)) = (slot.session.will(), self.access.rules(session))
             && !(acl.judge(
                 Action::Write,
                 will.message.topic.as_str(),

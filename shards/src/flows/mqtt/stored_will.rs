@@ -83,28 +83,6 @@ impl Shard {
         }
     }
 
-    /// Leaves a will that the rules have come to forbid only in memory. After a crash, its user may have no rules to judge it.
-    pub(crate) fn withdraw_will_copies(&mut self, session: SessionSlot) {
-        self.remove_stored_will(session);
-        self.announce_row(session, None);
-    }
-
-    /// Undoes [`Self::withdraw_will_copies`].
-    pub(crate) fn renew_will_copies(&mut self, session: SessionSlot) {
-        let client_id = self.sessions[session].client_id();
-        let entry = &self.sessions[session];
-        let Some(will) = entry.session.will() else {
-            return;
-        };
-        if entry.session.is_durable() {
-            self.store_will(client_id, Some(stored_will(will)));
-        } else if self.needs_store(will) && self.can_store_will(&client_id) {
-            self.store_stub(client_id, self.owner(session).encode(), stored_will(will));
-            self.sessions[session].has_stub = true;
-        }
-        self.announce_will(session);
-    }
-
     /// The store or the cluster state has the will of a CONNECT.
     pub(crate) fn confirm_will(&mut self, connection: ConnectionKey, places: Places) {
         let ended = self.wills.stored_mut().confirm(connection, places);

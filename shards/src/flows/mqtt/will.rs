@@ -75,17 +75,14 @@ impl Shard {
             return self.pass_will_to_hooks(will, owner);
         }
         let topic = will.message.topic.as_str();
-        if let Rules::Acl(acl) | Rules::Lapsed(acl) = rules.clone() {
+        if let Rules::Acl(acl) = rules.clone() {
             let names = Names {
                 client_id: &identity.client_id,
                 username: identity.username.as_deref().unwrap_or_default(),
             };
             let decision = acl.judge(Action::Write, topic, names);
-            // lapsed rules can only refuse
-            if !decision.allowed || matches!(rules, Rules::Acl(_)) {
-                let ruling = Ruling::Of(decision);
-                return self.decide_will(owner, will, (!decision.allowed).then_some(&ruling));
-            }
+            let ruling = Ruling::Of(decision);
+            return self.decide_will(owner, will, (!decision.allowed).then_some(&ruling));
         }
         // the rules that came with a login are gone with its connection, and have allowed only the topic of CONNECT
         if owner.is_screened

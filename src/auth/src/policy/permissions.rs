@@ -54,7 +54,7 @@ impl Policy {
         }
         let (named, age) = match self.check_not_barred(client, key, proof, purpose).await {
             Err(refusal) if refusal.reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD => {
-                // The rules are gone with the user, and a will that the last ones forbade is not kept.
+                // The rules are gone with the user, and have allowed the will at CONNECT and at the connection's end.
                 // mosquitto's rules admit any will, and are in a file of their own.
                 let mut files = self.file.source.files().into_iter();
                 if proof == Proof::Password
