@@ -240,6 +240,8 @@ fn run_glommio(new: impl FnOnce() -> Built, cpu: Option<usize>, ready: &Ready) {
                 shard
                     .poll_kernel(Some(NO_WAIT))
                     .expect("the shard's own epoll descriptor is open");
+            } else {
+                glommio::yield_if_needed().await;
             }
             shard.turn(&mut probes);
         }
