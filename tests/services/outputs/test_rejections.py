@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The one rule of blame, for each kind of output: a refused message is set aside at once, and a receiver that refused all heals."""
 
+import functools
 import itertools
 
 import pytest
@@ -74,7 +75,13 @@ def resend_jobs(site, group, refused):
     group.await_keys(later)
     site.until(lambda: site.total(group, "count") == 0, "the queue is empty")
     site.until(lambda: group.letters(site) | set(group.received()) >= set(refused), "each job is done or set aside")
-    answers = [site.api().post(f"{LETTERS}/resend", source=of["source"], node=of["node"]) for of in site.api().get(LETTERS)]
+    answers = []
+    for of in site.api().get(LETTERS):
+        resend = functools.partial(site.api().post, f"{LETTERS}/resend", source=of["source"], node=of["node"])
+        answers.append(resend())
+        # a request sends for some seconds at most
+        while "resume" in answers[-1]:
+            answers.append(resend(resume=answers[-1]["resume"]))
     assert sum(answer["sent"] for answer in answers) > 0
     return later
 
